@@ -36,7 +36,7 @@ func BenchmarkAgentBesideVault(b *testing.B) {
 					{"kv", "GET /v1/secret/data/db", ""},
 					{"transit", "PUT /v1/transit/encrypt/cards", `{"plaintext":"` + value + `"}`},
 				} {
-					agent, vault := ours.rate(b, clients, r.request, r.body), theirs.rate(b, clients, r.request, r.body)
+					agent, vault := ours.measureRate(b, clients, r.request, r.body), theirs.measureRate(b, clients, r.request, r.body)
 					ratios[r.name] = append(ratios[r.name], agent/vault)
 					b.Logf("%3d clients, %-7s agent %6.0f/s, Vault %6.0f/s", clients, r.name, agent, vault)
 				}
@@ -55,7 +55,7 @@ type vaultAPI struct{ address, token string }
 
 // measureRate returns the requests per second. The clients share the cores with the server, so they write a prepared request directly to
 // their connections.
-func (v vaultAPI) rate(b *testing.B, clients int, request, body string) float64 {
+func (v vaultAPI) measureRate(b *testing.B, clients int, request, body string) float64 {
 	raw := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: %s\r\nX-Vault-Token: %s\r\nContent-Length: %d\r\n\r\n%s", request, v.address, v.token, len(body), body)
 	var calls []func() error
 	for range clients {
@@ -86,7 +86,7 @@ func (v vaultAPI) rate(b *testing.B, clients int, request, body string) float64 
 
 // newShell returns a function that runs shell commands in an empty folder, with claviger in the PATH. A background command runs until the
 // benchmark ends. Any other is retried until it succeeds, and its output is returned.
-func typist(b *testing.B) func(background bool, line string) string {
+func newShell(b *testing.B) func(background bool, line string) string {
 	dir := b.TempDir()
 	env := append(os.Environ(), "HOME="+dir, "PATH="+harness.CommandDir(b, "claviger")+":"+os.Getenv("PATH"))
 	return func(background bool, line string) string {
@@ -112,7 +112,7 @@ func typist(b *testing.B) func(background bool, line string) string {
 
 // startAgentWith starts 'claviger dev' and an agent that serves value as the secret "db".
 func startAgentWith(b *testing.B, value string) vaultAPI {
-	run := typist(b)
+	run := newShell(b)
 	port := testcluster.ReservePorts(b)
 	run(true, fmt.Sprintf("exec claviger dev --public 127.0.0.1:0 --functions 127.0.0.1:%d >dev.log", port+1))
 	run(false, "grep 'Interrupt to stop' dev.log")
@@ -129,7 +129,7 @@ printf `+value+` | claviger secret put acme/shop/db --key alice`)
 
 // startDevVaultWith starts Vault in dev mode, with value as the secret "db", and with the transit key "cards".
 func startDevVaultWith(b *testing.B, value string) vaultAPI {
-	run := typist(b)
+	run := newShell(b)
 	address := fmt.Sprint("127.0.0.1:", testcluster.ReservePorts(b)+1)
 	run(true, "exec vault server -dev -dev-root-token-id root -dev-listen-address "+address)
 	for _, command := range []string{"kv put secret/db value=" + value, "secrets enable transit", "write -f transit/keys/cards"} {

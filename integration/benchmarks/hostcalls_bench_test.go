@@ -110,19 +110,19 @@ func startPipedProcess(b *testing.B, command *exec.Cmd) *pipedProcess {
 	if err := command.Start(); err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { p.finish() })
+	b.Cleanup(func() { p.closeAndWait() })
 	return p
 }
 
 func (p *pipedProcess) exchangeLine(b *testing.B, words ...any) {
 	fmt.Fprintln(p.input, words...)
 	if !p.output.Scan() {
-		b.Fatalf("%s exited without a response: %s", p.command, p.finish())
+		b.Fatalf("%s exited without a response: %s", p.command, p.closeAndWait())
 	}
 }
 
 // closeAndWait ends the process, and returns its standard error.
-func (p *pipedProcess) finish() string {
+func (p *pipedProcess) closeAndWait() string {
 	p.input.Close()
 	_ = p.command.Wait() // the callers check the output instead
 	return p.stderr.String()
@@ -141,7 +141,7 @@ func reportHostCalls(b *testing.B, counters map[string]*pipedProcess, operations
 		perf.input.Close() // all stop counting at the same time
 	}
 	for role, perf := range counters {
-		report := perf.finish()
+		report := perf.closeAndWait()
 		readings := parseEventCount(b, report, clockEvent)
 		if readings == 0 {
 			b.Fatalf("the %s reads the clock without a system call; adapt testdata/hostcalls/clock.go to this Go release", role)

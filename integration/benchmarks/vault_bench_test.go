@@ -38,14 +38,14 @@ func BenchmarkBesideVault(b *testing.B) {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
 	v := vaulttest.Start(b, func(address string) string { return address })
-	k := startKeys(b)
+	k := startKeyNodes(b)
 	pairs := []struct{ name, ours, theirs string }{
 		{"key", "release", "data key"},
 		{"connect", "new channel and release", "login and read"},
 	}
-	scenes := map[string]func() func() error{
-		"release":                 func() func() error { return k.warm() },
-		"new channel and release": func() func() error { return k.connect },
+	operations := map[string]func() func() error{
+		"release":                 func() func() error { return k.newKeyRequester() },
+		"new channel and release": func() func() error { return k.connectAndRequestKey },
 		"data key": func() func() error {
 			c := v.NewClient()
 			return func() error {
@@ -57,7 +57,7 @@ func BenchmarkBesideVault(b *testing.B) {
 	for _, clients := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(clients), func(b *testing.B) {
 			calls, ratios := map[string][]func() error{}, map[string][]float64{}
-			for name, start := range scenes {
+			for name, start := range operations {
 				for range clients {
 					calls[name] = append(calls[name], start())
 				}
@@ -86,7 +86,7 @@ type keyNodes struct {
 	request []byte
 }
 
-func startKeys(b *testing.B) *keyNodes {
+func startKeyNodes(b *testing.B) *keyNodes {
 	b.Helper()
 	w := testcluster.New(b)
 	for _, slot := range []string{"a", "b", "c"} { // keep the archives in files, as in production
@@ -138,7 +138,7 @@ func startKeys(b *testing.B) *keyNodes {
 	return k
 }
 
-func (k *keyNodes) client() *http.Client {
+func (k *keyNodes) newClient() *http.Client {
 	config := *k.config
 	if config.Boot != nil { // each client stands for a separate process, with its own evidence
 		config.Boot = &ratls.Boot{Attest: config.Boot.Attest}
@@ -155,14 +155,14 @@ func (k *keyNodes) client() *http.Client {
 }
 
 // newKeyRequester returns a function that requests a key, and keeps its connection open between calls.
-func (k *keyNodes) warm() func() error {
-	c := k.client()
+func (k *keyNodes) newKeyRequester() func() error {
+	c := k.newClient()
 	return func() error { return workloadtest.Post(c, k.url, k.request, nil) }
 }
 
 // connectAndRequestKey requests a key over a new attested connection.
-func (k *keyNodes) connect() error {
-	c := k.client()
+func (k *keyNodes) connectAndRequestKey() error {
+	c := k.newClient()
 	defer c.CloseIdleConnections()
 	return workloadtest.Post(c, k.url, k.request, nil)
 }

@@ -76,17 +76,17 @@ func (c *releaseCluster) compareRates(b *testing.B, v *vaulttest.Vault, clients 
 
 	rounds := metricRounds{}
 	warm := c.releases.Load() + int64(clients*warmUpReleases)
-	rounds.add("first-keys/s", benchtest.CallsPerSecond(b, ours))
+	rounds.addValue("first-keys/s", benchtest.CallsPerSecond(b, ours))
 	for c.releases.Load() < warm && !b.Failed() {
 		benchtest.CallsPerSecond(b, ours)
 	}
 	for b.Loop() {
 		rate := c.measureCosts(b, rounds, func() float64 { return benchtest.CallsPerSecond(b, ours) })
 		vaultRate := benchtest.CallsPerSecond(b, atLeader)
-		rounds.add("keys/s", rate)
-		rounds.add("vault-keys/s", vaultRate)
-		rounds.add("key-of-vault", rate/vaultRate)
-		rounds.add("key-of-vault-nodes", rate/benchtest.CallsPerSecond(b, acrossNodes))
+		rounds.addValue("keys/s", rate)
+		rounds.addValue("vault-keys/s", vaultRate)
+		rounds.addValue("key-of-vault", rate/vaultRate)
+		rounds.addValue("key-of-vault-nodes", rate/benchtest.CallsPerSecond(b, acrossNodes))
 	}
 	rounds.reportMedians(b)
 }
@@ -100,8 +100,8 @@ func (c *releaseCluster) compareLatencies(b *testing.B, v *vaulttest.Vault, clie
 
 	rounds := metricRounds{}
 	for b.Loop() {
-		rounds.add("median-ms", c.measureCosts(b, rounds, func() float64 { return measureMedianLatency(b, ours, gap, round) }))
-		rounds.add("vault-median-ms", measureMedianLatency(b, theirs, gap, round))
+		rounds.addValue("median-ms", c.measureCosts(b, rounds, func() float64 { return measureMedianLatency(b, ours, gap, round) }))
+		rounds.addValue("vault-median-ms", measureMedianLatency(b, theirs, gap, round))
 	}
 	rounds.reportMedians(b)
 }
@@ -181,7 +181,7 @@ func (c *releaseCluster) measureCosts(b *testing.B, rounds metricRounds, run fun
 	result := run()
 	releases := float64(c.releases.Load() - releasesBefore)
 	for name, after := range c.readCounters(b) {
-		rounds.add(name+"/key", (after-before[name])/releases)
+		rounds.addValue(name+"/key", (after-before[name])/releases)
 	}
 	return result
 }
@@ -229,7 +229,7 @@ func parseHistogramCount(b *testing.B, metrics []byte, name string) float64 {
 // metricRounds holds the value of each metric in each round.
 type metricRounds map[string][]float64
 
-func (r metricRounds) add(name string, value float64) { r[name] = append(r[name], value) }
+func (r metricRounds) addValue(name string, value float64) { r[name] = append(r[name], value) }
 
 func (r metricRounds) reportMedians(b *testing.B) {
 	for name, values := range r {

@@ -30,14 +30,14 @@ func BenchmarkPolicyBesideVault(b *testing.B) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
-	k := startKeysWithPolicy(b)
+	k := startKeyNodesWithPolicy(b)
 	v := vaulttest.Start(b, func(address string) string { return address })
 	for _, clients := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint("key/", clients), func(b *testing.B) {
 			var ours, theirs []func() error
 			for range clients {
 				c := v.NewClient()
-				ours = append(ours, k.warm())
+				ours = append(ours, k.newKeyRequester())
 				theirs = append(theirs, func() error {
 					return v.Send(c, "POST", "transit/datakey/plaintext/app", v.Token, map[string]any{"bits": 256}, nil)
 				})
@@ -45,7 +45,7 @@ func BenchmarkPolicyBesideVault(b *testing.B) {
 			reportRatioToVault(b, ours, theirs)
 		})
 		b.Run(fmt.Sprint("connect/", clients), func(b *testing.B) {
-			reportRatioToVault(b, slices.Repeat([]func() error{k.connect}, clients), slices.Repeat([]func() error{v.LoginAndRead}, clients))
+			reportRatioToVault(b, slices.Repeat([]func() error{k.connectAndRequestKey}, clients), slices.Repeat([]func() error{v.LoginAndRead}, clients))
 		})
 	}
 }
@@ -64,7 +64,7 @@ func reportRatioToVault(b *testing.B, ours, theirs []func() error) {
 	b.ReportMetric(0, "ns/op")
 }
 
-func startKeysWithPolicy(b *testing.B) *keyNodes {
+func startKeyNodesWithPolicy(b *testing.B) *keyNodes {
 	w := testcluster.New(b)
 	leader, _ := startFileCluster(w, harness.Command(b, "clavigerd-sim"))
 	request, err := json.Marshal(createAppPolicy(w))

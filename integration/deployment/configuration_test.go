@@ -22,22 +22,22 @@ func TestConfigurationsOfThePages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	all := daemonConfigurations(t)
-	recovery := configurations(t, "deploy/README.md")
-	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
+	recovery := readYAMLBlocks(t, "deploy/README.md")
+	if code, out := runDaemon(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
 		t.Errorf("clavigerd does not accept the documented configuration for a rehearsal, exit code %d:\n%s", code, out)
 	}
 	for daemon, text := range all {
-		if code, out := started(t, daemon, text); !pastConfiguration.MatchString(out) {
+		if code, out := runDaemon(t, daemon, text); !pastConfiguration.MatchString(out) {
 			t.Errorf("%s does not accept the documented configuration, exit code %d:\n%s", daemon, code, out)
 		}
-		if code, out := started(t, daemon, text+"\nsome_key: 1\n"); code != 2 || !strings.Contains(out, "some_key") {
+		if code, out := runDaemon(t, daemon, text+"\nsome_key: 1\n"); code != 2 || !strings.Contains(out, "some_key") {
 			t.Errorf("%s with an unknown setting: exit code %d, want 2 and an error that names some_key:\n%s", daemon, code, out)
 		}
 	}
 }
 
 // readYAMLBlocks returns the YAML blocks of a page.
-func configurations(t *testing.T, page string) []string {
+func readYAMLBlocks(t *testing.T, page string) []string {
 	t.Helper()
 	return markdowntest.Code(repo.ReadFile(t, page), "yaml")
 }
@@ -46,14 +46,14 @@ func configurations(t *testing.T, page string) []string {
 // page has four blocks: the key node, the function host, a collateral section for a PCCS, and the archive server.
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
-	all := configurations(t, "docs/reference/configuration.md")
+	all := readYAMLBlocks(t, "docs/reference/configuration.md")
 	if len(all) != 4 {
 		t.Fatalf("the configuration reference has %d YAML blocks, want 4", len(all))
 	}
-	recovery := configurations(t, "deploy/README.md")
-	own := regexp.MustCompile(`(?m)^collateral: .*$`)
+	recovery := readYAMLBlocks(t, "deploy/README.md")
+	collateralLine := regexp.MustCompile(`(?m)^collateral: .*$`)
 	for i, text := range all[:2] { // give both daemons the collateral section for a PCCS
-		if all[i] = own.ReplaceAllLiteralString(text, all[2]); all[i] == text {
+		if all[i] = collateralLine.ReplaceAllLiteralString(text, all[2]); all[i] == text {
 			t.Errorf("configuration %d has no collateral", i)
 		}
 	}
@@ -68,7 +68,7 @@ func daemonConfigurations(t *testing.T) map[string]string {
 var pastConfiguration = regexp.MustCompile(`^(claviger[\w-]*: |\{"error":")(not supported by this environment|this binary pins no cluster|.*address already in use)`)
 
 // runDaemon runs a daemon with the given configuration and flags, and returns its exit code and output.
-func started(t *testing.T, daemon, text string, flags ...string) (code int, out string) {
+func runDaemon(t *testing.T, daemon, text string, flags ...string) (code int, out string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "config.yaml")
 	issued := httptest.NewTLSServer(nil) // only a source of a certificate for the CA files
@@ -80,6 +80,6 @@ func started(t *testing.T, daemon, text string, flags ...string) (code int, out 
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), harness.Command(t, daemon), append(flags, file)...)
-	said, _ := cmd.CombinedOutput()
-	return cmd.ProcessState.ExitCode(), string(said)
+	output, _ := cmd.CombinedOutput()
+	return cmd.ProcessState.ExitCode(), string(output)
 }

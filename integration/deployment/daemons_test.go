@@ -21,8 +21,8 @@ import (
 func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	tour := filepath.Join(t.TempDir(), "tour")
-	ask := func(want int, name string, args ...string) string {
+	dir := filepath.Join(t.TempDir(), "tour")
+	expectExit := func(want int, name string, args ...string) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), harness.Command(t, name), args...)
 		out, err := cmd.CombinedOutput()
@@ -34,27 +34,27 @@ func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 		}
 		return string(out)
 	}
-	ask(0, "claviger", "sim", "init", tour)
-	before := filesBelow(t, tour)
-	ask(0, "clavigerd-sim", "--genesis", "--check", filepath.Join(tour, "a.yaml"))
+	expectExit(0, "claviger", "sim", "init", dir)
+	before := filesBelow(t, dir)
+	expectExit(0, "clavigerd-sim", "--genesis", "--check", filepath.Join(dir, "a.yaml"))
 	for name, file := range map[string]string{"clavigerd-sim": "b.yaml", "claviger-fn-sim": "fn.yaml"} {
-		if out := ask(2, name, "--check", filepath.Join(tour, file)); !strings.Contains(out, "cluster.json does not exist") || !strings.Contains(out, file+":") {
+		if out := expectExit(2, name, "--check", filepath.Join(dir, file)); !strings.Contains(out, "cluster.json does not exist") || !strings.Contains(out, file+":") {
 			t.Errorf("--check %s: want an error that names this file and the missing cluster.json, got:\n%s", file, out)
 		}
 	}
-	guest := filepath.Join(tour, "guest.yaml")
+	guest := filepath.Join(dir, "guest.yaml")
 	if err := os.WriteFile(guest, []byte("policy: nonsense\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := ask(2, "claviger-guest", "--check", guest); !strings.Contains(out, "guest.yaml:1: policy: ") || !strings.Contains(out, "cluster.json") {
+	if out := expectExit(2, "claviger-guest", "--check", guest); !strings.Contains(out, "guest.yaml:1: policy: ") || !strings.Contains(out, "cluster.json") {
 		t.Errorf("--check guest.yaml printed %q, want errors for the policy in line 1 and for cluster.json", out)
 	}
-	archive := filepath.Join(tour, "archive.yaml")
+	archive := filepath.Join(dir, "archive.yaml")
 	if err := os.WriteFile(archive, []byte("listen: 127.0.0.1:0\ndata: archives\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ask(0, "claviger-archive", "--check", archive)
-	if after := filesBelow(t, tour); len(after) != len(before)+2 {
+	expectExit(0, "claviger-archive", "--check", archive)
+	if after := filesBelow(t, dir); len(after) != len(before)+2 {
 		t.Errorf("after --check the folder has %v, want no new files except the test's two", after)
 	}
 }
@@ -71,7 +71,7 @@ func filesBelow(t *testing.T, dir string) (list []string) {
 }
 
 // Every command of the daemons refuses a flag with an empty value, and fails if it cannot write its output.
-func TestDaemonsSayWhatIsWrong(t *testing.T) {
+func TestDaemonsReportEmptyFlagsAndWriteErrors(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for _, name := range []string{"clavigerd", "clavigerd-sim", "claviger-fn", "claviger-fn-sim", "claviger-guest"} {

@@ -38,7 +38,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	}
 	defer taken.Close()
 	configs := daemonConfigurations(t)
-	archive := configurations(t, "docs/reference/configuration.md")[3:]
+	archive := readYAMLBlocks(t, "docs/reference/configuration.md")[3:]
 	if len(archive) != 1 {
 		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server, want 1", len(archive))
 	}
@@ -59,7 +59,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 			flags = [][]string{{"--genesis"}, {"--recover"}, {"--rehearse"}}
 		}
 		for _, f := range flags {
-			if code, out := started(t, start[1], configs[start[1]], f...); !pastConfiguration.MatchString(out) {
+			if code, out := runDaemon(t, start[1], configs[start[1]], f...); !pastConfiguration.MatchString(out) {
 				t.Errorf("%s: %s %q does not accept its flags or configuration, exit code %d:\n%s", unit, start[1], f, code, out)
 			}
 		}
@@ -81,7 +81,7 @@ func TestGuestUnitsStart(t *testing.T) {
 			t.Fatalf("%s does not start claviger", unit)
 		}
 		line, _, _ = strings.Cut(line, "\n")
-		for from, to := range map[string]string{"$OPTIONS": "--config " + guestConfig(t), "$DEVICE": "/dev/null", "%i": "data",
+		for from, to := range map[string]string{"$OPTIONS": "--config " + writeGuestConfig(t), "$DEVICE": "/dev/null", "%i": "data",
 			"credentials ": "credentials --key db=db.key --socket " + filepath.Join(t.TempDir(), "s") + " ",
 			"agent ":       "agent --vault 127.0.0.1:0 --vault-token-file " + filepath.Join(t.TempDir(), "token") + " "} {
 			line = strings.ReplaceAll(line, from, to)
@@ -101,9 +101,9 @@ func TestGuestUnitsStart(t *testing.T) {
 }
 
 // writeGuestConfig writes the guest.yaml of the reference page and a cluster file, and returns the path of the former.
-func guestConfig(t *testing.T) string {
+func writeGuestConfig(t *testing.T) string {
 	t.Helper()
-	shown := configurations(t, "docs/reference/guest.md")
+	shown := readYAMLBlocks(t, "docs/reference/guest.md")
 	if len(shown) != 1 {
 		t.Fatalf("docs/reference/guest.md has %d configurations, want 1", len(shown))
 	}

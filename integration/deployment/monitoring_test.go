@@ -13,7 +13,7 @@ import (
 )
 
 // monitoringDir has the alert rules and the dashboard.
-var monitoring = harness.Checkout("deploy", "monitoring")
+var monitoringDir = harness.Checkout("deploy", "monitoring")
 
 // TestAlerts checks the syntax of the alert rules with promtool, and runs their scenarios in alerts_test.yaml.
 func TestAlerts(t *testing.T) {
@@ -25,7 +25,7 @@ func TestAlerts(t *testing.T) {
 	}
 	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {"test", "rules", "alerts_test.yaml"}} {
 		cmd := exec.CommandContext(t.Context(), promtool, args...)
-		cmd.Dir = monitoring
+		cmd.Dir = monitoringDir
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 		}
@@ -37,8 +37,8 @@ var alertName = regexp.MustCompile(`(?m)^ +- alert: (\w+)$`)
 // Every alert rule has a scenario in alerts_test.yaml. This test also runs where promtool is missing.
 func TestEveryAlertIsTested(t *testing.T) {
 	t.Parallel()
-	rules := texttest.ReadFile(t, filepath.Join(monitoring, "alerts.yaml"))
-	tests := texttest.ReadFile(t, filepath.Join(monitoring, "alerts_test.yaml"))
+	rules := texttest.ReadFile(t, filepath.Join(monitoringDir, "alerts.yaml"))
+	tests := texttest.ReadFile(t, filepath.Join(monitoringDir, "alerts_test.yaml"))
 	names := alertName.FindAllStringSubmatch(rules, -1)
 	if len(names) < 10 {
 		t.Fatalf("found %d alerts, want at least 10", len(names))

@@ -52,7 +52,7 @@ CREDENTIALS_DIRECTORY=. python3 shop.py
 `
 
 // runAfterAgentSetup starts 'claviger dev' in a folder with the example, runs agentSetup and then the given script, and returns the output.
-func afterAgentGuide(t *testing.T, more string) string {
+func runAfterAgentSetup(t *testing.T, more string) string {
 	t.Helper()
 	page := repo.ReadFile(t, "docs/how-to/from-vault.md")
 	dir := t.TempDir()
@@ -78,7 +78,7 @@ start_dev
 
 // The tutorial claims that a service needs only two changed lines to migrate from Vault. This test reverts that diff in the example, and
 // checks that the result works with a real Vault.
-func TestExistingServiceBeforeItsMove(t *testing.T) {
+func TestExistingServiceWorksWithVaultBeforeMigration(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	needVaultClients(t, "vault")
@@ -120,7 +120,7 @@ func TestAgent(t *testing.T) {
 				t.Skip("SKIPPED: node-vault is not installed in NODE_PATH")
 			}
 			script := repo.ReadFile(t, "integration/manual/testdata/agent/"+name+".sh")
-			out := afterAgentGuide(t, repo.ReadFile(t, "integration/manual/testdata/agent/lib.sh")+script+"echo 'PASSED: all'\n")
+			out := runAfterAgentSetup(t, repo.ReadFile(t, "integration/manual/testdata/agent/lib.sh")+script+"echo 'PASSED: all'\n")
 			if !strings.Contains(out, "PASSED: all") {
 				t.Fatalf("%s.sh ended before its last check:\n%s", name, out)
 			}

@@ -41,16 +41,16 @@ func TestAuditCollectorUnderLogrotate(t *testing.T) {
 	s := &collectorSite{auditSite: auditSite{newGuideSite(t)}}
 	defer func() { t.Log("\n", &s.transcript) }()
 	s.page = strings.NewReplacer("/var/lib/shop-audit", s.dir, "/var/log", s.dir, "dev/shop", guidePolicy).Replace(repo.ReadFile(t, auditGuide))
-	s.must("chmod 700 .") // logrotate skips a folder that others can write
-	s.must("claviger audit grant %s --key alice --out shop.grant", guidePolicy)
+	s.mustRun("chmod 700 .") // logrotate skips a folder that others can write
+	s.mustRun("claviger audit grant %s --key alice --out shop.grant", guidePolicy)
 	s.startService()
 	s.releaseKey()
 	s.awaitCollected()
 
-	s.write("rule", markdowntest.First(t, s.findOnPage("(?s)logrotate.d/shop-audit`:\n\n(.*)"), "text"))
-	s.must("mkdir fake; mkfifo restarted")
-	s.write("fake/systemctl", fmt.Sprintf("#!/bin/sh\necho systemctl \"$@\"\nread -r done <'%s/restarted'\n", s.dir))
-	s.must("chmod +x fake/systemctl")
+	s.writeFile("rule", markdowntest.First(t, s.findOnPage("(?s)logrotate.d/shop-audit`:\n\n(.*)"), "text"))
+	s.mustRun("mkdir fake; mkfifo restarted")
+	s.writeFile("fake/systemctl", fmt.Sprintf("#!/bin/sh\necho systemctl \"$@\"\nread -r done <'%s/restarted'\n", s.dir))
+	s.mustRun("chmod +x fake/systemctl")
 	s.rotateByGuide(func() {
 		if code := s.service.Stop(t); code != 0 {
 			t.Errorf("after SIGTERM the service's exit code = %d, want 0", code)
@@ -59,18 +59,18 @@ func TestAuditCollectorUnderLogrotate(t *testing.T) {
 	s.rotateByGuide(s.releaseIntoRotatedFile) // a line arrives before the restart
 
 	// This rule is not the guide's. It compresses at once, and restarts nothing.
-	s.write("rule", s.dir+"/shop.jsonl {\nrotate 9\ncreate\ncompress\ndateext\n}\n")
-	s.must(forceRotation)
+	s.writeFile("rule", s.dir+"/shop.jsonl {\nrotate 9\ncreate\ncompress\ndateext\n}\n")
+	s.mustRun(forceRotation)
 	s.releaseIntoRotatedFile()
 	s.startService()
 	s.awaitCollected()
 
-	s.must("test -s shop.jsonl.2.gz; claviger log publish published")
-	report := s.must("%s", s.findOnPage(`(?m)^\$ (gzip .* audit verify .*)`))
+	s.mustRun("test -s shop.jsonl.2.gz; claviger log publish published")
+	report := s.mustRun("%s", s.findOnPage(`(?m)^\$ (gzip .* audit verify .*)`))
 	if want := fmt.Sprintf("numbers 1 to %d\n", s.releases); !strings.Contains(report, want) {
 		t.Errorf("the report on all files lacks %q:\n%s", want, report)
 	}
-	if answer := s.must("%s", s.findOnPage(`(?m)^\$ (gzip .* jq .*)`)); strings.Count(answer, "released") < s.releases {
+	if answer := s.mustRun("%s", s.findOnPage(`(?m)^\$ (gzip .* jq .*)`)); strings.Count(answer, "released") < s.releases {
 		t.Errorf("the guide's query finds fewer than %d key releases:\n%s", s.releases, answer)
 	}
 }
@@ -98,13 +98,13 @@ func (s *collectorSite) findOnPage(pattern string) string {
 func (s *collectorSite) startService() {
 	command := fmt.Sprintf("cd %s; exec %s >>%s",
 		s.findOnPage(`WorkingDirectory=(.*)`), s.findOnPage(`ExecStart=(.*)`), s.findOnPage(`StandardOutput=append:(.*)`))
-	s.service = &processtest.Process{Cmd: s.shell(s.t.Context(), command)}
-	s.check(s.service.Start())
+	s.service = &processtest.Process{Cmd: s.newCommand(s.t.Context(), command)}
+	s.requireNoError(s.service.Start())
 	s.t.Cleanup(s.service.Kill)
 }
 
 func (s *collectorSite) releaseKey() {
-	s.must("%s --kind tdx --name db --purpose raw/16 >/dev/null", s.inGuest("claviger key derive"))
+	s.mustRun("%s --kind tdx --name db --purpose raw/16 >/dev/null", s.inGuest("claviger key derive"))
 	s.releases++
 }
 
@@ -126,10 +126,10 @@ func (s *collectorSite) awaitCollected() {
 // rotateByGuide runs logrotate, and calls endService when the rule asks for a restart.
 func (s *collectorSite) rotateByGuide(endService func()) {
 	unit := s.findOnPage("/etc/systemd/system/(.*)`:")
-	logrotate := s.start(`env PATH="$PWD/fake:$PATH" `+forceRotation, "systemctl try-restart "+unit)
+	logrotate := s.startServer(`env PATH="$PWD/fake:$PATH" `+forceRotation, "systemctl try-restart "+unit)
 	endService()
 	s.startService()
-	s.must("echo >restarted")
+	s.mustRun("echo >restarted")
 	if err := logrotate.Wait(); err != nil {
 		s.t.Fatalf("logrotate: %v\n%s", err, logrotate.Output())
 	}
@@ -140,7 +140,7 @@ func (s *collectorSite) rotateByGuide(endService func()) {
 // releaseIntoRotatedFile releases a key after the service's output file has been rotated. The service must notice that, and fail.
 func (s *collectorSite) releaseIntoRotatedFile() {
 	s.releaseKey()
-	s.check(s.service.Await(harness.Timeout, "deleted or renamed"))
+	s.requireNoError(s.service.Await(harness.Timeout, "deleted or renamed"))
 	if err := s.service.Wait(); err == nil {
 		s.t.Fatal("the service has ended with code 0, so Restart=on-failure would not restart it")
 	}

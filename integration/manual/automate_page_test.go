@@ -14,7 +14,7 @@ import (
 func readerWithDev(t *testing.T) *pageReader {
 	t.Helper()
 	r := newPageReader(t, readerEnvironment(commandsOfThePages(t)))
-	r.starts("claviger dev", "Interrupt to stop")
+	r.startServer("claviger dev", "Interrupt to stop")
 	return r
 }
 
@@ -30,60 +30,60 @@ func TestAutomatePage(t *testing.T) {
 		if !strings.Contains(repo.ReadFile(t, page), "\n"+code+"```") {
 			t.Errorf("the page does not show %s as it is", name)
 		}
-		r.write(name, []byte(code))
+		r.writeFile(name, []byte(code))
 	}
 	r.followPage(page)
 	checkPythonRevokesOnlyUnusedBuilds(r)
 	checkCIKeyCanOnlyPropose(t, r)
-	r.types("! sh ci-job.sh", "1 failed") // its file would restore the CI key
+	r.runCommand("! sh ci-job.sh", "1 failed") // its file would restore the CI key
 }
 
 func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
 	unused := "C:" + strings.Repeat("d", 64)
-	r.types("! python3 revoke.py alice.sock acme/shop "+unused, "^not_listed: ")
-	r.types("claviger policy allow acme/shop --key alice --key bob " + unused)
-	r.types("python3 revoke.py alice.sock acme/shop "+unused, "^waiting$")
-	r.types("python3 revoke.py bob.sock acme/shop "+unused, "^applied$")
-	r.types("claviger policy allow acme/shop --key alice --key bob $BUILD")
-	r.types("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
+	r.runCommand("! python3 revoke.py alice.sock acme/shop "+unused, "^not_listed: ")
+	r.runCommand("claviger policy allow acme/shop --key alice --key bob " + unused)
+	r.runCommand("python3 revoke.py alice.sock acme/shop "+unused, "^waiting$")
+	r.runCommand("python3 revoke.py bob.sock acme/shop "+unused, "^applied$")
+	r.runCommand("claviger policy allow acme/shop --key alice --key bob $BUILD")
+	r.runCommand("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
 }
 
 // checkCIKeyCanOnlyPropose checks that a stolen CI key can neither change the policy or its secrets, nor prevent its own removal.
 func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
 	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" --image `
-	r.types(derive+"orders", "^key ")
+	r.runCommand(derive+"orders", "^key ")
 	const show = "claviger policy show acme/orders --document 2>/dev/null"
-	document := r.types(show)
+	document := r.runCommand(show)
 
 	// Signing twice does not count twice.
 	ownBuild := "C:" + strings.Repeat("e", 64)
-	first := r.proposes("claviger policy allow acme/orders " + ownBuild + " --key ci")
-	r.types("claviger policy approve acme/orders --proposal " + first + " --key ci || true")
-	r.types("claviger policy approve acme/orders --proposal "+first+" --key alice", "Approvals still needed: 1")
+	first := r.openProposal("claviger policy allow acme/orders " + ownBuild + " --key ci")
+	r.runCommand("claviger policy approve acme/orders --proposal " + first + " --key ci || true")
+	r.runCommand("claviger policy approve acme/orders --proposal "+first+" --key alice", "Approvals still needed: 1")
 
 	// The current threshold decides about a document that would put CI in charge. That proposal replaces the first.
-	r.types("claviger policy new acme/orders --approver ci.pub --threshold 1 >takeover.yaml")
-	takeover := r.proposes("claviger policy propose takeover.yaml --key ci")
-	r.types("! claviger policy approve acme/orders --proposal " + first + " --key bob")
-	r.types("! claviger secret put acme/orders/db --file takeover.yaml --key ci", "approv")
-	if now := r.types(show); now != document {
+	r.runCommand("claviger policy new acme/orders --approver ci.pub --threshold 1 >takeover.yaml")
+	takeover := r.openProposal("claviger policy propose takeover.yaml --key ci")
+	r.runCommand("! claviger policy approve acme/orders --proposal " + first + " --key bob")
+	r.runCommand("! claviger secret put acme/orders/db --file takeover.yaml --key ci", "approv")
+	if now := r.runCommand(show); now != document {
 		t.Fatalf("the CI key has changed the policy:\n%s", now)
 	}
 
 	// The other approvers can remove the CI key, even if it rejects their proposal.
-	r.types("claviger policy new acme/orders --threshold 3 --approver alice.pub --approver bob.pub --approver carol.pub --approver dave.pub >people.yaml")
-	removal := r.proposes("claviger policy propose people.yaml --key alice")
-	r.types("claviger policy reject acme/orders --proposal " + removal + " --key ci")
-	r.types("claviger policy approve acme/orders --proposal "+removal+" --key bob", "Approvals still needed: 1")
-	r.types("claviger policy approve acme/orders --proposal "+removal+" --key carol", "The change has been applied")
-	r.types("! claviger policy approve acme/orders --proposal " + takeover + " --key dave")
-	r.types("! claviger policy allow acme/orders " + ownBuild + " --key ci")
+	r.runCommand("claviger policy new acme/orders --threshold 3 --approver alice.pub --approver bob.pub --approver carol.pub --approver dave.pub >people.yaml")
+	removal := r.openProposal("claviger policy propose people.yaml --key alice")
+	r.runCommand("claviger policy reject acme/orders --proposal " + removal + " --key ci")
+	r.runCommand("claviger policy approve acme/orders --proposal "+removal+" --key bob", "Approvals still needed: 1")
+	r.runCommand("claviger policy approve acme/orders --proposal "+removal+" --key carol", "The change has been applied")
+	r.runCommand("! claviger policy approve acme/orders --proposal " + takeover + " --key dave")
+	r.runCommand("! claviger policy allow acme/orders " + ownBuild + " --key ci")
 }
 
 // openProposal runs a command that opens a proposal with one of three signatures, and returns the proposal's hash.
-func (r *pageReader) proposes(command string) string {
+func (r *pageReader) openProposal(command string) string {
 	r.t.Helper()
-	out := r.types(command)
+	out := r.runCommand(command)
 	found := regexp.MustCompile(`Approvals still needed: 2\. .* --proposal ([0-9a-f]{64})`).FindStringSubmatch(out)
 	if found == nil {
 		r.t.Fatalf("%s has opened no proposal that needs two more approvals:\n%s", command, out)

@@ -26,7 +26,7 @@ func TestFilesExample(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	shelltest.NeedPrograms(t, "jq", "openssl")
-	dir, host, run := readerOf(t)
+	dir, host, run := startDevBesideCheckout(t)
 	out := run(markdowntest.Script(repo.ReadFile(t, "examples/files/README.md")))
 	if !strings.Contains(out, "5 passed, 0 failed") || !strings.HasSuffix(out, "the same\nthere is no such file, or it is not shared with you\n") {
 		t.Errorf("want 5 passed tests, an identical download and then a refusal, got:\n%s", out)
@@ -127,7 +127,7 @@ func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest strin
 func TestAgeExample(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	_, _, run := readerOf(t)
+	_, _, run := startDevBesideCheckout(t)
 	// Compiling the module is slow while other tests run, so the deployment gets a longer timeout.
 	out := run(texttest.ReplaceOnce(t, markdowntest.Script(repo.ReadFile(t, "examples/age/README.md")), "fn deploy", "fn deploy --timeout 5m") + `
 prove() { ./age present "$1" "$2" question.json shop.example 18 | claviger fn call --dir proofs prove --args - 2>&1; }

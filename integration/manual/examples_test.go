@@ -20,8 +20,8 @@ import (
 var (
 	// The pages tell the reader to copy values from a call's result into variables, as in seller='"…"'. To do the same, the test saves the
 	// output of each functionCall, and fills in each copiedValue from the JSON field of that name.
-	asked = regexp.MustCompile(`(?m)^claviger fn call .*$`)
-	kept  = regexp.MustCompile(`\b([a-z]+)='"…"'`)
+	functionCall = regexp.MustCompile(`(?m)^claviger fn call .*$`)
+	copiedValue  = regexp.MustCompile(`\b([a-z]+)='"…"'`)
 )
 
 // TestExamplePages runs the READMEs of three examples, and checks the results that they promise. Then it checks that a new version of a
@@ -42,10 +42,10 @@ member() { grep -o "\"$1\":\"[^\"]*\"" answer | cut -d: -f2-; }
 `
 	for _, name := range []string{"auction", "salaries", "private-set-intersection"} {
 		page := markdowntest.Script(repo.ReadFile(t, "examples/"+name+"/README.md"))
-		if !kept.MatchString(page) {
+		if !copiedValue.MatchString(page) {
 			t.Fatalf("the README of %s copies no value into a variable, want at least one", name)
 		}
-		script += kept.ReplaceAllString(asked.ReplaceAllString(page, "$0 | tee answer"), "$1=$$(member $1)")
+		script += copiedValue.ReplaceAllString(functionCall.ReplaceAllString(page, "$0 | tee answer"), "$1=$$(member $1)")
 	}
 	hash := markdowntest.First(t, repo.ReadFile(t, "docs/reference/functions.md"), "bash")
 	script += `
@@ -97,11 +97,11 @@ func TestHospitalsPage(t *testing.T) {
 	}
 	pages := markdowntest.Script(repo.ReadFile(t, "docs/how-to/python.md")) + markdowntest.Script(repo.ReadFile(t, "examples/hospitals/README.md"))
 	// The host compiles Python at the first deployment, which is slow beside other tests.
-	patient := strings.NewReplacer(" --python", " --python --host http://"+host, "fn deploy ", "fn deploy --timeout 5m ", "fn call ", "fn call --timeout 5m ")
+	addFlags := strings.NewReplacer(" --python", " --python --host http://"+host, "fn deploy ", "fn deploy --timeout 5m ", "fn call ", "fn call --timeout 5m ")
 	out := shelltest.Run(t, dir, `mkdir first; cd first; export CLAVIGER_SIM=claviger-dev/world.json CLAVIGER_PYTHON='`+interpreter+`'
 claviger dev --functions `+host+` >dev.log & dev=$!
 until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
-`+patient.Replace(pages)+"kill $dev\n")
+`+addFlags.Replace(pages)+"kill $dev\n")
 	if !regexp.MustCompile(`(?m)^0\.(5[5-9]|6[0-5]?)$`).MatchString(out) {
 		t.Errorf("the page promises a risk near 0.6:\n%s", out)
 	}

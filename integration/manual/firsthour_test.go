@@ -28,62 +28,62 @@ func TestFirstHour(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	env := laptopWithGo(t)
-	for _, story := range []struct {
-		name string
-		most int
-		tell func(*newUser)
+	for _, scenario := range []struct {
+		name        string
+		maxCommands int
+		run         func(*userShell)
 	}{{"key", 3, firstKey}, {"function", 4, firstFunction}, {"app", 6, firstApp}, {"cluster", 8, firstCluster}} {
-		t.Run(story.name, func(t *testing.T) {
-			u := &newUser{t: t, dir: t.TempDir(), env: env, port: testcluster.ReservePorts(t)}
+		t.Run(scenario.name, func(t *testing.T) {
+			u := &userShell{t: t, dir: t.TempDir(), env: env, port: testcluster.ReservePorts(t)}
 			defer func() { t.Logf("%d commands:\n\n%s", u.count, &u.transcript) }()
-			story.tell(u)
-			if u.count > story.most {
-				t.Errorf("the scenario needs %d commands, want at most %d", u.count, story.most)
+			scenario.run(u)
+			if u.count > scenario.maxCommands {
+				t.Errorf("the scenario needs %d commands, want at most %d", u.count, scenario.maxCommands)
 			}
 		})
 	}
 }
 
-func firstKey(u *newUser) {
-	u.types(install)
-	u.starts("claviger dev", "Interrupt to stop")
-	u.types("claviger key derive --machine laptop --image orders --name db --purpose aes-256", `^using the simulator`, `^key +[0-9a-f]{64}$`)
+func firstKey(u *userShell) {
+	u.runCommand(install)
+	u.startServer("claviger dev", "Interrupt to stop")
+	u.runCommand("claviger key derive --machine laptop --image orders --name db --purpose aes-256", `^using the simulator`, `^key +[0-9a-f]{64}$`)
 }
 
-func firstFunction(u *newUser) {
-	u.types(install)
-	u.starts("claviger dev", "Interrupt to stop")
-	u.types("claviger fn init passwords")
-	u.types("claviger fn call --dir passwords --deploy add 'my long token' example.org ada hunter2", `^using the simulator`)
-	u.aside("claviger fn call --dir passwords get 'my long token' example.org", `^{"user":"ada","password":"hunter2"}$`)
+func firstFunction(u *userShell) {
+	u.runCommand(install)
+	u.startServer("claviger dev", "Interrupt to stop")
+	u.runCommand("claviger fn init passwords")
+	u.runCommand("claviger fn call --dir passwords --deploy add 'my long token' example.org ada hunter2", `^using the simulator`)
+	u.runUncounted("claviger fn call --dir passwords get 'my long token' example.org", `^{"user":"ada","password":"hunter2"}$`)
 }
 
-func firstApp(u *newUser) {
-	u.types(install)
-	u.starts("claviger dev", "Interrupt to stop")
-	if out := u.types("claviger init app notes", `go\.mod, go\.sum to notes`); !strings.Contains(out, "  cd notes\n  go test\n  go run .\n") {
+func firstApp(u *userShell) {
+	u.runCommand(install)
+	u.startServer("claviger dev", "Interrupt to stop")
+	if out := u.runCommand("claviger init app notes", `go\.mod, go\.sum to notes`); !strings.Contains(out, "  cd notes\n  go test\n  go run .\n") {
 		u.t.Errorf("want 'init app' to list the next steps cd, go test and go run, got:\n%s", out)
 	}
-	u.types("cd notes")
+	u.runCommand("cd notes")
 	u.dir = filepath.Join(u.dir, "notes")
-	u.starts("go run .", "msg=listening")
-	u.types("claviger app call notes write 'buy milk'", `^kept$`)
-	u.aside("claviger app call notes read", `^buy milk$`)
-	u.aside("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "The change has been applied")
+	u.startServer("go run .", "msg=listening")
+	u.runCommand("claviger app call notes write 'buy milk'", `^kept$`)
+	u.runUncounted("claviger app call notes read", `^buy milk$`)
+	u.runUncounted("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "The change has been applied")
 
 	// The build is reproducible: two copies of the project, outside the simulator's folder, give the same executable.
-	build := regexp.MustCompile(`(?m)^GOTOOLCHAIN=.*`).Find(u.read("README.md"))
-	if !bytes.Contains(u.read("go.mod"), []byte(repo.Module+" "+laptopVersion)) || build == nil {
-		u.t.Fatalf("want a build command in the README and the installed version in go.mod, got %q and\n%s", build, u.read("go.mod"))
+	build := regexp.MustCompile(`(?m)^GOTOOLCHAIN=.*`).Find(u.readFile("README.md"))
+	if !bytes.Contains(u.readFile("go.mod"), []byte(repo.Module+" "+laptopVersion)) || build == nil {
+		u.t.Fatalf("want a build command in the README and the installed version in go.mod, got %q and\n%s", build, u.readFile("go.mod"))
 	}
 	var programs [][]byte
 	for range 2 {
-		clone := &newUser{t: u.t, dir: u.t.TempDir(), env: u.env}
+		clone := &userShell{t: u.t, dir: u.t.TempDir(), env: u.env}
 		for _, name := range []string{"go.mod", "go.sum", "main.go", "cluster.json"} {
-			clone.write(name, u.read(name))
+			clone.writeFile(name, u.readFile(name))
 		}
-		clone.types(string(build))
-		programs = append(programs, clone.read("notes"))
+		clone.runCommand(string(build))
+		programs = append(programs, clone.readFile("notes"))
 	}
 	if !bytes.Equal(programs[0], programs[1]) {
 		u.t.Error("two copies of the project build different executables, want identical ones")
@@ -91,36 +91,36 @@ func firstApp(u *newUser) {
 }
 
 // firstCluster bootstraps three simulated nodes. Its commands count from the moment when the operators have their keys.
-func firstCluster(u *newUser) {
-	u.aside(install)
-	u.aside("claviger sim init hardware >/dev/null")
-	u.aside("export CLAVIGER_SIM=hardware/world.json")
+func firstCluster(u *userShell) {
+	u.runUncounted(install)
+	u.runUncounted("claviger sim init hardware >/dev/null")
+	u.runUncounted("export CLAVIGER_SIM=hardware/world.json")
 	u.env = append([]string{"CLAVIGER_SIM=hardware/world.json"}, u.env...)
 	for _, name := range []string{"alice", "bob", "carol"} {
-		u.aside(fmt.Sprintf("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name))
+		u.runUncounted(fmt.Sprintf("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name))
 	}
-	u.types("claviger here --machine kds-a --image clavigerd --kind tdx >here.txt")
-	u.types(fmt.Sprintf("claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt "+
+	u.runCommand("claviger here --machine kds-a --image clavigerd --kind tdx >here.txt")
+	u.runCommand(fmt.Sprintf("claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt "+
 		"--node 127.0.0.1:%d --node 127.0.0.1:%d --node 127.0.0.1:%d", u.port+1, u.port+2, u.port+3))
-	founder := u.starts("clavigerd-sim --genesis production/a/node.yaml", "bootstrap is waiting")
+	awaitFirstNode := u.startServer("clavigerd-sim --genesis production/a/node.yaml", "bootstrap is waiting")
 	const approve = "claviger cluster approve --statement production/a/data/genesis/genesis-statement.json"
-	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.types(approve, `^operators +2 of 3`, `^join key .*\n +lets 2 more nodes join, which get the root secrets`, "^Nothing was signed"))
-	u.types(approve+" "+id+" --key alice.key --out alice.json", "^Wrote 1 of 2")
-	u.types(approve+" "+id+" --key bob.key --with alice.json", "^Wrote 2 approvals")
-	founder("bootstrapped a cluster")
+	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.runCommand(approve, `^operators +2 of 3`, `^join key .*\n +lets 2 more nodes join, which get the root secrets`, "^Nothing was signed"))
+	u.runCommand(approve+" "+id+" --key alice.key --out alice.json", "^Wrote 1 of 2")
+	u.runCommand(approve+" "+id+" --key bob.key --with alice.json", "^Wrote 2 approvals")
+	awaitFirstNode("bootstrapped a cluster")
 	fmt.Fprint(&u.transcript, "(production/a/cluster.json is copied to the other two machines)\n\n")
 	for _, slot := range []string{"b", "c"} {
-		u.write("production/"+slot+"/cluster.json", u.read("production/a/cluster.json"))
-		u.starts("clavigerd-sim production/"+slot+"/node.yaml", "")
+		u.writeFile("production/"+slot+"/cluster.json", u.readFile("production/a/cluster.json"))
+		u.startServer("clavigerd-sim production/"+slot+"/node.yaml", "")
 	}
-	u.aside("claviger cluster status --cluster production/a/cluster.json --wait 3 --timeout 3m", `^member c`, `^join key .*Moves left: 20`)
+	u.runUncounted("claviger cluster status --cluster production/a/cluster.json --wait 3 --timeout 3m", `^member c`, `^join key .*Moves left: 20`)
 	if shares, _ := filepath.Glob(filepath.Join(u.dir, "production/a/data/shares/*.age")); len(shares) != 3 {
 		u.t.Errorf("the bootstrap wrote the shares %q, want 3", shares)
 	}
 }
 
 // userShell runs a user's commands in one folder, each in a new shell. It keeps a transcript, and counts the commands for TestFirstHour.
-type newUser struct {
+type userShell struct {
 	t          *testing.T
 	dir        string
 	env        []string
@@ -131,7 +131,7 @@ type newUser struct {
 }
 
 // newCommand prepares a command line, and adds it to the transcript.
-func (u *newUser) shell(line string) *exec.Cmd {
+func (u *userShell) newCommand(line string) *exec.Cmd {
 	fmt.Fprintf(&u.transcript, "$ %s\n", line)
 	env := u.env
 	if u.port != 0 {
@@ -145,7 +145,7 @@ func (u *newUser) shell(line string) *exec.Cmd {
 }
 
 // portFlags returns the flags that move a command from its default ports to the user's free ones.
-func (u *newUser) portFlags(line string) string {
+func (u *userShell) portFlags(line string) string {
 	for start, flags := range map[string]string{
 		"claviger dev":      fmt.Sprintf(" --functions 127.0.0.1:%d --public 127.0.0.1:0", u.port+301),
 		"claviger fn init":  fmt.Sprintf(" --host http://127.0.0.1:%d", u.port+301),
@@ -160,22 +160,22 @@ func (u *newUser) portFlags(line string) string {
 }
 
 // runCommand runs and counts a command, and returns its output. The command must succeed, and its output must match every pattern.
-func (u *newUser) types(line string, patterns ...string) string {
+func (u *userShell) runCommand(line string, patterns ...string) string {
 	u.t.Helper()
 	u.count++
-	return u.run(line, patterns)
+	return u.runAndMatch(line, patterns)
 }
 
 // runUncounted is like runCommand, for commands that only prepare or check a scenario.
-func (u *newUser) aside(line string, patterns ...string) {
+func (u *userShell) runUncounted(line string, patterns ...string) {
 	u.t.Helper()
 	fmt.Fprint(&u.transcript, "(not counted) ")
-	u.run(line, patterns)
+	u.runAndMatch(line, patterns)
 }
 
-func (u *newUser) run(line string, patterns []string) string {
+func (u *userShell) runAndMatch(line string, patterns []string) string {
 	u.t.Helper()
-	out, err := u.shell(line).CombinedOutput()
+	out, err := u.newCommand(line).CombinedOutput()
 	fmt.Fprintf(&u.transcript, "%s\n", regexp.MustCompile(`(?m)^go: downloading .*\n`).ReplaceAll(out, nil))
 	if err != nil {
 		u.t.Fatalf("%s: %v\n%s", line, err, out)
@@ -189,7 +189,7 @@ func (u *newUser) run(line string, patterns []string) string {
 }
 
 // startServer starts a command in the background, and waits until it has printed a text. The returned function waits for a later text.
-func (u *newUser) starts(line, text string) (await func(text string)) {
+func (u *userShell) startServer(line, text string) (await func(text string)) {
 	u.t.Helper()
 	u.count++
 	p := u.startInBackground(line)
@@ -208,15 +208,15 @@ func (u *newUser) starts(line, text string) (await func(text string)) {
 }
 
 // startInBackground starts a command in its own process group, so that its children end with it.
-func (u *newUser) startInBackground(line string) *processtest.Process {
+func (u *userShell) startInBackground(line string) *processtest.Process {
 	u.t.Helper()
-	cmd := u.shell(line)
+	cmd := u.newCommand(line)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.WaitDelay = 10 * time.Second
 	return harness.Start(u.t, line, cmd)
 }
 
-func (u *newUser) read(name string) []byte {
+func (u *userShell) readFile(name string) []byte {
 	u.t.Helper()
 	raw, err := os.ReadFile(filepath.Join(u.dir, name))
 	if err != nil {
@@ -225,7 +225,7 @@ func (u *newUser) read(name string) []byte {
 	return raw
 }
 
-func (u *newUser) write(name string, raw []byte) {
+func (u *userShell) writeFile(name string, raw []byte) {
 	u.t.Helper()
 	if err := os.WriteFile(filepath.Join(u.dir, name), raw, 0o600); err != nil {
 		u.t.Fatal(err)

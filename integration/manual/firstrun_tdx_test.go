@@ -29,13 +29,13 @@ func TestGoogleGuide(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	u := followTDXGuide(t, "docs/how-to/google.md")
-	u.aside("cat dist/first-run/notes/image.conf", `^disk = /dev/disk/by-id/google-data$`)
+	u.runUncounted("cat dist/first-run/notes/image.conf", `^disk = /dev/disk/by-id/google-data$`)
 	const keptDisk = ` --disk name=notes-data,device-name=data,auto-delete=no --address notes `
-	u.aside("cat calls",
+	u.runUncounted("cat calls",
 		`create kds-a --zone \S+-a .*\n.*create kds-b --zone \S+-b .*\n.*create kds-c --zone \S+-c `,
 		`instances create notes --image notes-1`+keptDisk+`.*\ncurl `,
 		`images create notes-2 .*\n.*instances delete notes .*\n.*instances create notes --image notes-2`+keptDisk+`.*\ncurl `)
-	for _, create := range regexp.MustCompile(`instances create .*`).FindAllString(string(u.read("calls")), -1) {
+	for _, create := range regexp.MustCompile(`instances create .*`).FindAllString(string(u.readFile("calls")), -1) {
 		if !strings.Contains(create, "--no-shielded-vtpm --no-shielded-integrity-monitoring") {
 			t.Errorf("%q leaves the virtual TPM on, which changes RTMR2", create)
 		}
@@ -47,10 +47,10 @@ func TestReportNamesTheVirtualTPM(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	u := newTDXUser(t)
-	nodesRTMR1 := regexp.MustCompile(`RTMR1:(\w+)`).FindStringSubmatch(string(u.read("simulated.json")))[1]
+	nodesRTMR1 := regexp.MustCompile(`RTMR1:(\w+)`).FindStringSubmatch(string(u.readFile("simulated.json")))[1]
 	for rtmr1, want := range map[string]bool{nodesRTMR1: true, "11": false} {
-		u.write("registers.json", fmt.Appendf(nil, `{"registers": [{"name": "RTMR1", "value": %q}, {"name": "RTMR2", "value": "22"}]}`, rtmr1))
-		report := u.types("! claviger report --node ${NODES##* } --expected registers.json", `RTMR2 is`)
+		u.writeFile("registers.json", fmt.Appendf(nil, `{"registers": [{"name": "RTMR1", "value": %q}, {"name": "RTMR2", "value": "22"}]}`, rtmr1))
+		report := u.runCommand("! claviger report --node ${NODES##* } --expected registers.json", `RTMR2 is`)
 		if got := strings.Contains(report, "--no-shielded-vtpm"); got != want {
 			t.Errorf("with RTMR1 %s, the report names the TPM: %v, want %v\n%s", rtmr1, got, want, report)
 		}
@@ -63,9 +63,9 @@ func TestTDXServerGuide(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	u := followTDXGuide(t, "docs/how-to/tdx.md")
-	u.aside("cat calls", `(rsync .* notes/out/claviger.raw \S+/20/\nssh .*restart claviger-vm@20\ncurl .*:10.71.0.20 .*\n){2}`)
+	u.runUncounted("cat calls", `(rsync .* notes/out/claviger.raw \S+/20/\nssh .*restart claviger-vm@20\ncurl .*:10.71.0.20 .*\n){2}`)
 	network := repo.ReadFile(t, "deploy/tdx/network.xml")
-	for _, started := range regexp.MustCompile(`restart claviger-vm@(\d+)`).FindAllStringSubmatch(string(u.read("calls")), -1) {
+	for _, started := range regexp.MustCompile(`restart claviger-vm@(\d+)`).FindAllStringSubmatch(string(u.readFile("calls")), -1) {
 		lease := fmt.Sprintf(`mac="52:54:00:71:00:%s" ip="10.71.0.%[1]s"`, started[1])
 		if !strings.Contains(network, lease) {
 			t.Errorf("network.xml lacks %s", lease)
@@ -73,9 +73,9 @@ func TestTDXServerGuide(t *testing.T) {
 	}
 
 	const inFolder = "rm calls && cd dist/first-run/first && "
-	u.aside(inFolder+"./reboot b 10.71.0.12 node && cat ~/calls", `\Assh .*restart claviger-vm@12$`)
-	u.aside(inFolder+"./replace b 10.71.0.12 node && cat ~/calls", `\Arsync .*/12/\nssh .*restart claviger-vm@12$`)
-	u.aside("cd dist/first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
+	u.runUncounted(inFolder+"./reboot b 10.71.0.12 node && cat ~/calls", `\Assh .*restart claviger-vm@12$`)
+	u.runUncounted(inFolder+"./replace b 10.71.0.12 node && cat ~/calls", `\Arsync .*/12/\nssh .*restart claviger-vm@12$`)
+	u.runUncounted("cd dist/first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
 }
 
 // If the publication of an update is refused, the guides must run no further command. An interactive shell continues after a failure, and
@@ -89,16 +89,16 @@ PATH=/nonexistent
 `
 	for _, page := range []string{"docs/how-to/google.md", "docs/how-to/tdx.md"} {
 		update := regexp.MustCompile("(?s)Update the service\n.*?`policy revoke`").FindString(repo.ReadFile(t, page))
-		u := &newUser{t: t, dir: t.TempDir()}
-		u.aside(standIns+markdowntest.Script(update)+"echo end", `^refused\nend$`)
+		u := &userShell{t: t, dir: t.TempDir()}
+		u.runUncounted(standIns+markdowntest.Script(update)+"echo end", `^refused\nend$`)
 	}
 }
 
 // followTDXGuide runs a page in one shell, and then the revocation that its update has printed. The policy must then allow the second
 // build, and no longer the first.
-func followTDXGuide(t *testing.T, page string) *newUser {
+func followTDXGuide(t *testing.T, page string) *userShell {
 	u := newTDXUser(t)
-	printed := u.types(repo.ReadFile(t, "integration/manual/testdata/tdx-guides.sh")+markdowntest.Script(repo.ReadFile(t, page)), `and 3 nodes vote`)
+	printed := u.runCommand(repo.ReadFile(t, "integration/manual/testdata/tdx-guides.sh")+markdowntest.Script(repo.ReadFile(t, page)), `and 3 nodes vote`)
 	if strings.Contains(printed, "WEAK") {
 		t.Errorf("the page leads to a weak entry:\n%s", printed)
 	}
@@ -106,39 +106,39 @@ func followTDXGuide(t *testing.T, page string) *newUser {
 	if len(revocations) != 1 {
 		t.Fatalf("the page prints %d revocations, want one for the first build:\n%s", len(revocations), printed)
 	}
-	u.types("cd dist/first-run &&" + revocations[0])
+	u.runCommand("cd dist/first-run &&" + revocations[0])
 
 	findValue := regexp.MustCompile(`[0-9a-f]{96}`).FindString
-	document := u.types("claviger policy show acme/notes --document --cluster dist/first-run/first")
+	document := u.runCommand("claviger policy show acme/notes --document --cluster dist/first-run/first")
 	for command, want := range map[string]bool{
 		"claviger cluster node ${NODES##* } | grep '^ *RTMR0'":              true,
 		"claviger measure second.efi --kind tdx | grep ^RTMR2":              true,
 		"claviger measure dist/image/claviger.efi --kind tdx | grep ^RTMR2": false,
 	} {
-		if got := strings.Contains(document, findValue(u.types(command, `[0-9a-f]{96}`))); got != want {
+		if got := strings.Contains(document, findValue(u.runCommand(command, `[0-9a-f]{96}`))); got != want {
 			t.Errorf("the policy has the value of %q: %v, want %v\n%s", command, got, want, document)
 		}
 	}
-	u.aside("cat dist/first-run/report.json", `"answering"`)
+	u.runUncounted("cat dist/first-run/report.json", `"answering"`)
 	return u
 }
 
 // newTDXUser returns a user with a checkout, and with four simulated nodes that wait for their setup.
-func newTDXUser(t *testing.T) *newUser {
-	u := &newUser{t: t, dir: t.TempDir()}
+func newTDXUser(t *testing.T) *userShell {
+	u := &userShell{t: t, dir: t.TempDir()}
 	path := strings.Join([]string{filepath.Join(u.dir, "bin"), harness.CommandDir(t, "claviger", "claviger-guest", "clavigerd-sim"), os.Getenv("PATH")}, ":")
 	u.env = []string{"PATH=" + path, "HOME=" + u.dir, "CLAVIGER_SIM=" + filepath.Join(u.dir, "sim/world.json")}
 	checkout := harness.Checkout()
-	u.aside("claviger sim init sim && mkdir -p bin builder deploy examples dist/image")
-	u.aside(fmt.Sprintf("cp -r %q/deploy/tdx deploy && cp -r %[1]q/examples/compose examples", checkout))
-	u.aside(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", imagetest.ServeEmptyImage(t)))
+	u.runUncounted("claviger sim init sim && mkdir -p bin builder deploy examples dist/image")
+	u.runUncounted(fmt.Sprintf("cp -r %q/deploy/tdx deploy && cp -r %[1]q/examples/compose examples", checkout))
+	u.runUncounted(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", imagetest.ServeEmptyImage(t)))
 	writeTDXStandIns(u)
 
 	var nodes []string
 	for i := range 4 {
 		peer := testcluster.ReservePorts(t) + 1
 		const start = "mkdir m%d && CLAVIGER_MACHINE=m%[1]d clavigerd-sim --setup m%[1]d/node.yaml --door 127.0.0.1:%d"
-		u.starts(fmt.Sprintf(start, i, peer+100), "the setup endpoint is listening")
+		u.startServer(fmt.Sprintf(start, i, peer+100), "the setup endpoint is listening")
 		nodes = append(nodes, fmt.Sprint("127.0.0.1:", peer))
 	}
 	u.env = append(u.env, "NODES="+strings.Join(nodes, " "))
@@ -146,16 +146,16 @@ func newTDXUser(t *testing.T) *newUser {
 }
 
 // writeTDXStandIns writes small images and firmware, and the programs that would build images or contact a server.
-func writeTDXStandIns(u *newUser) {
+func writeTDXStandIns(u *userShell) {
 	for file, initrd := range map[string]string{"dist/image/claviger.efi": "first", "next.efi": "first", "second.efi": "second"} {
-		u.write(file, imagetest.UnifiedKernel(u.t, "", initrd))
+		u.writeFile(file, imagetest.UnifiedKernel(u.t, "", initrd))
 	}
 	disk := make([]byte, 1<<16)
 	copy(disk[512:], "EFI PART")
 	copy(disk[512+72:], []byte{0: 2, 8: 128, 12: 128}) // from sector 2 on, 128 partitions of 128 bytes
-	u.write("dist/image/claviger.raw", disk)
-	u.write("OVMF.fd", firmwaretest.Image(true))
-	u.write("simulated.json", fmt.Appendf(nil, `{"constraint": %q}`, simworld.NodeImage.Constraint()))
+	u.writeFile("dist/image/claviger.raw", disk)
+	u.writeFile("OVMF.fd", firmwaretest.Image(true))
+	u.writeFile("simulated.json", fmt.Appendf(nil, `{"constraint": %q}`, simworld.NodeImage.Constraint()))
 
 	const record = `echo "${0##*/} $*" >>~/calls`
 	const build = `while [ "$1" != --out ]; do shift; done; cp ~/next.efi "$2/claviger.efi"; cp ~/dist/image/claviger.raw "$2"`
@@ -163,7 +163,7 @@ func writeTDXStandIns(u *newUser) {
 		"deploy/release": record, "bin/sudo": record, "bin/mmdebstrap": record, "bin/ssh": record, "bin/rsync": record,
 		"builder/bash": build, "builder/sudo": build,
 	} {
-		u.write(program, []byte("#!/bin/sh -e\n"+script+"\n"))
+		u.writeFile(program, []byte("#!/bin/sh -e\n"+script+"\n"))
 	}
-	u.aside("chmod +x deploy/release bin/* builder/*")
+	u.runUncounted("chmod +x deploy/release bin/* builder/*")
 }

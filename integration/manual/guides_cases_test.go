@@ -13,16 +13,16 @@ import (
 type guideCase [guideFactorCount]string
 
 const (
-	restoresFactor     = iota // how often the cluster is restored from the one snapshot
-	rotationFactor            // when the policy's keys are rotated
-	newNameFactor             // when workloads first use a new key name
-	writeFactor               // when the workloads write new data
-	hostFactor                // when the function host starts after a restore
-	guestFactor               // when the guest does
-	programFactor             // when the programs do
-	backupFactor              // the step after which the workloads are backed up
-	backupReturnFactor        // when that backup is restored
-	operatorsFactor           // whether an operator is removed
+	restoresFactor      = iota // how often the cluster is restored from the one snapshot
+	rotationFactor             // when the policy's keys are rotated
+	newNameFactor              // when workloads first use a new key name
+	writeFactor                // when the workloads write new data
+	hostFactor                 // when the function host starts after a restore
+	guestFactor                // when the guest does
+	programFactor              // when the programs do
+	backupFactor               // the step after which the workloads are backed up
+	backupRestoreFactor        // when that backup is restored
+	operatorsFactor            // whether an operator is removed
 	guideFactorCount
 )
 
@@ -57,16 +57,16 @@ var guideFactors = [guideFactorCount]struct {
 	name   string
 	values []string
 }{
-	restoresFactor:     {"restores", []string{"1", "2"}},
-	rotationFactor:     {"rotation", []string{beforeSnapshot, afterSnapshot, afterFirstRestore, atTheEnd}},
-	newNameFactor:      {"name", []string{beforeSnapshot, afterSnapshot, afterFirstRestore}},
-	writeFactor:        {"write", []string{beforeSnapshot, afterSnapshot, afterFirstRestore}},
-	hostFactor:         {"host", []string{beforeConfirmation, afterConfirmation, keepsRunning}},
-	guestFactor:        {"guest", []string{beforeConfirmation, afterConfirmation}},
-	programFactor:      {"programs", []string{beforeConfirmation, afterConfirmation}},
-	backupFactor:       {"backup", []string{atSnapshot, atNewVersion, atRedeployment, atReencryption, atRotationEnd, atRepair}},
-	backupReturnFactor: {"returns", []string{withCluster, atTheEnd}},
-	operatorsFactor:    {"operators", []string{sameOperators, operatorLeaves}},
+	restoresFactor:      {"restores", []string{"1", "2"}},
+	rotationFactor:      {"rotation", []string{beforeSnapshot, afterSnapshot, afterFirstRestore, atTheEnd}},
+	newNameFactor:       {"name", []string{beforeSnapshot, afterSnapshot, afterFirstRestore}},
+	writeFactor:         {"write", []string{beforeSnapshot, afterSnapshot, afterFirstRestore}},
+	hostFactor:          {"host", []string{beforeConfirmation, afterConfirmation, keepsRunning}},
+	guestFactor:         {"guest", []string{beforeConfirmation, afterConfirmation}},
+	programFactor:       {"programs", []string{beforeConfirmation, afterConfirmation}},
+	backupFactor:        {"backup", []string{atSnapshot, atNewVersion, atRedeployment, atReencryption, atRotationEnd, atRepair}},
+	backupRestoreFactor: {"backup-restore", []string{withCluster, atTheEnd}},
+	operatorsFactor:     {"operators", []string{sameOperators, operatorLeaves}},
 }
 
 // everydayGuideCases run for every commit. Each needs more than two particular values, so the pairs alone might miss it.
@@ -91,7 +91,7 @@ type valuePair struct {
 	firstValue, secondValue string
 }
 
-func (c guideCase) pairs() (pairs []valuePair) {
+func (c guideCase) valuePairs() (pairs []valuePair) {
 	for first := range c {
 		for second := first + 1; second < len(c); second++ {
 			pairs = append(pairs, valuePair{first, second, c[first], c[second]})
@@ -102,7 +102,7 @@ func (c guideCase) pairs() (pairs []valuePair) {
 
 // countPairs returns how many pairs of a case are new, and how often the others have been used.
 func (c guideCase) countPairs(uses map[valuePair]int) (added, repeated int) {
-	for _, pair := range c.pairs() {
+	for _, pair := range c.valuePairs() {
 		if uses[pair] == 0 {
 			added++
 		}
@@ -130,7 +130,7 @@ func allGuideCases() []guideCase {
 func pairwiseGuideCases() (chosen []guideCase) {
 	uses := map[valuePair]int{}
 	cover := func(c guideCase) {
-		for _, pair := range c.pairs() {
+		for _, pair := range c.valuePairs() {
 			uses[pair]++
 		}
 	}
@@ -161,7 +161,7 @@ func runGuideCases(t *testing.T, cases []guideCase) {
 		t.Run(fmt.Sprint(i+1), func(t *testing.T) {
 			t.Parallel()
 			t.Log(c)
-			newGuideStory(t, c).tell()
+			newGuideScenario(t, c).runAllPhases()
 		})
 	}
 }

@@ -64,7 +64,7 @@ func sectionOf(page, title string) (text string, found bool) {
 	withoutBlocks := fencedBlock.ReplaceAllStringFunc(page, func(block string) string { return strings.Repeat(" ", len(block)) })
 	headings := heading.FindAllStringIndex(withoutBlocks, -1)
 	for i, at := range headings {
-		if !strings.Contains(anchor(page[at[0]:at[1]]), anchor(title)) {
+		if !strings.Contains(anchorOf(page[at[0]:at[1]]), anchorOf(title)) {
 			continue
 		}
 		if i+1 == len(headings) {

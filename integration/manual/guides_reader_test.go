@@ -49,7 +49,7 @@ var (
 )
 
 // readSteps returns the steps of the named sections of a page. It fails the test if a section is missing or has no steps.
-func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
+func (r *guideReader) readSteps(page string, titles ...string) (steps []guideStep) {
 	r.t.Helper()
 	for _, title := range titles {
 		section, _ := sectionOf(exampleNames.Replace(repo.ReadFile(r.t, page)), title)
@@ -64,7 +64,7 @@ func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
 
 // followSteps runs steps in their order. It passes events about workloads to onEvent, unless that is nil, and stops if onEvent returns
 // false.
-func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happened bool)) {
+func (r *guideReader) followSteps(steps []guideStep, onEvent func(guideEvent) (happened bool)) {
 	r.t.Helper()
 	for i, step := range steps {
 		if step.event == secretsAreWritten {
@@ -77,9 +77,9 @@ func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happen
 			}
 			continue
 		}
-		said := r.carryOut(withSecondApprover(step.command), steps[i+1:], map[string]bool{})
-		if said.failed {
-			r.t.Fatalf("a command of the guide failed, and its message offers no command that helps:\n$ %s\n%s", said.command, said.text)
+		output := r.runWithAdvice(withSecondApprover(step.command), steps[i+1:], map[string]bool{})
+		if output.failed {
+			r.t.Fatalf("a command of the guide failed, and its message offers no command that helps:\n$ %s\n%s", output.command, output.text)
 		}
 	}
 }
@@ -88,40 +88,40 @@ func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happen
 // oracle then reports.
 func (r *guideReader) writeLostSecrets() {
 	for _, command := range r.lostSecrets {
-		r.terminal.must("%s %s %s", command, secretValueFile, approverKeys)
+		r.terminal.mustRun("%s %s %s", command, secretValueFile, approverKeys)
 	}
 }
 
 // runWithAdvice runs a command, and follows the advice in its output: it adds requested flags, runs printed commands, and retries. later
 // has the page's remaining steps. done has the printed commands that have already run.
-func (r *guideReader) carryOut(command string, later []guideStep, done map[string]bool) (said guideOutput) {
+func (r *guideReader) runWithAdvice(command string, later []guideStep, done map[string]bool) (output guideOutput) {
 	for range maxAdvice {
-		said = r.terminal.run(command)
+		output = r.terminal.runCommand(command)
 		if subcommand.FindString(command) == "claviger repair" {
-			r.lostSecrets = lostSecretCommand.FindAllString(said.text, -1)
+			r.lostSecrets = lostSecretCommand.FindAllString(output.text, -1)
 		}
-		if flags := r.requestedFlags(said); flags != "" && !isLeftToPage(command, said, later) {
+		if flags := r.requestedFlags(output); flags != "" && !isLeftToPage(command, output, later) {
 			command = withoutReviewedStatement(command) + flags
 			continue
 		}
 		helped := false
-		for _, printed := range r.printedCommands(said) {
-			if done[printed] || len(done) == maxAdvice || isLeftToPage(printed, said, later) {
+		for _, printed := range r.printedCommands(output) {
+			if done[printed] || len(done) == maxAdvice || isLeftToPage(printed, output, later) {
 				continue
 			}
 			done[printed] = true
-			result := r.carryOut(printed, later, done)
-			if said.failed && subcommand.FindString(printed) == subcommand.FindString(command) {
+			result := r.runWithAdvice(printed, later, done)
+			if output.failed && subcommand.FindString(printed) == subcommand.FindString(command) {
 				return result // the refusal has printed the corrected command
 			}
 			helped = helped || !result.failed
 		}
-		wantsRepetition := said.failed || repeatRequest.MatchString(said.text)
+		wantsRepetition := output.failed || repeatRequest.MatchString(output.text)
 		if !helped || !wantsRepetition {
 			break
 		}
 	}
-	return said
+	return output
 }
 
 // withoutReviewedStatement turns a signing command into its preview again. Further flags change the statement that was reviewed.
@@ -133,42 +133,42 @@ func withoutReviewedStatement(command string) string {
 }
 
 // isLeftToPage reports whether a successful command merely announces a command that the page comes to later.
-func isLeftToPage(command string, said guideOutput, later []guideStep) bool {
+func isLeftToPage(command string, output guideOutput, later []guideStep) bool {
 	isSame := func(step guideStep) bool {
 		return subcommand.FindString(step.command) == subcommand.FindString(command)
 	}
-	return !said.failed && slices.ContainsFunc(later, isSame)
+	return !output.failed && slices.ContainsFunc(later, isSame)
 }
 
 // requestedFlags returns the flags that a message asks for and the command lacks. The reader fills in only its keys and the cluster ID.
-func (r *guideReader) requestedFlags(said guideOutput) (flags string) {
+func (r *guideReader) requestedFlags(output guideOutput) (flags string) {
 	own := map[string]string{
 		"--cluster-id": "--cluster-id " + r.clusterID,
 		"--share-key":  "--share-key alice-share.key --share-key bob-share.key",
 		"--key":        operatorKeys,
 	}
-	if approversCommand.MatchString(said.command) {
+	if approversCommand.MatchString(output.command) {
 		own["--key"] = approverKeys
 	}
-	for _, flag := range flagsOfMessage(said.text) {
+	for _, flag := range flagsOfMessage(output.text) {
 		name, _, _ := strings.Cut(flag.text, " ")
 		if filled, isOwn := own[name]; isOwn {
 			flag.text = filled
 		}
-		if r.applies(flag) && !slices.Contains(strings.Fields(said.command), name) {
+		if r.shouldFollow(flag) && !slices.Contains(strings.Fields(output.command), name) {
 			flags += " " + flag.text
 		}
 	}
 	return flags
 }
 
-func (r *guideReader) printedCommands(said guideOutput) (commands []string) {
-	for _, printed := range commandsOfMessage(said.text) {
-		printed.text = signed(printed.text)
+func (r *guideReader) printedCommands(output guideOutput) (commands []string) {
+	for _, printed := range commandsOfMessage(output.text) {
+		printed.text = withApproverKeys(printed.text)
 		// 'repair --all' prints its plans even if it fails, and they mention commands that are no answer to the failure.
-		isRefusal := said.failed && !strings.Contains(said.command, "repair --all ")
+		isRefusal := output.failed && !strings.Contains(output.command, "repair --all ")
 		isMention := printed.quoted && !isRefusal
-		if !isMention && !strings.HasSuffix(printed.text, "--help") && r.applies(printed) {
+		if !isMention && !strings.HasSuffix(printed.text, "--help") && r.shouldFollow(printed) {
 			commands = append(commands, printed.text)
 		}
 	}
@@ -176,7 +176,7 @@ func (r *guideReader) printedCommands(said guideOutput) (commands []string) {
 }
 
 // shouldFollow reports whether advice has no placeholder, and states no condition that the reader knows to be false.
-func (r *guideReader) applies(a advice) bool {
+func (r *guideReader) shouldFollow(a advice) bool {
 	if ifBackupRestored.MatchString(a.context) && !r.restoredBackup {
 		return false
 	}
@@ -190,7 +190,7 @@ func (r *guideReader) applies(a advice) bool {
 }
 
 // withApproverKeys completes a command for approvers with the policy's name and their keys. It leaves other commands unchanged.
-func signed(command string) string {
+func withApproverKeys(command string) string {
 	name := approversCommand.FindString(command)
 	if name == "" || strings.HasSuffix(command, "--help") {
 		return command
@@ -212,11 +212,11 @@ func withSecondApprover(command string) string {
 	if passesFile || !keyFlag.MatchString(command) {
 		return command
 	}
-	return signed(command)
+	return withApproverKeys(command)
 }
 
 // findExample returns a page's first complete command that begins with the given words, in a block or inline.
-func (r *guideReader) example(page, words string) string {
+func (r *guideReader) findExample(page, words string) string {
 	r.t.Helper()
 	command := regexp.MustCompile(words + " " + guidePolicy + " [^`\n#]+").FindString(repo.ReadFile(r.t, page))
 	if command == "" {
@@ -226,7 +226,7 @@ func (r *guideReader) example(page, words string) string {
 }
 
 // tryNextRemedy runs the next command that a refusal or troubleshooting.md offers. It reports false if none is left.
-func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
+func (r *guideReader) tryNextRemedy(refusal guideOutput, done map[string]bool) bool {
 	var commands []string
 	if flags := r.requestedFlags(refusal); flags != "" {
 		commands = append(commands, refusal.command+flags)
@@ -238,7 +238,7 @@ func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
 	for _, command := range commands {
 		if !done[command] {
 			done[command] = true
-			r.carryOut(command, nil, map[string]bool{})
+			r.runWithAdvice(command, nil, map[string]bool{})
 			return true
 		}
 	}
@@ -246,7 +246,7 @@ func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
 }
 
 // flagsAfterRefusal returns the flags with which a refusal advises to redeploy a program, or the current flags if it has no such advice.
-func (r *guideReader) redeployment(flags, withBothVersions string, refusal guideOutput) string {
+func (r *guideReader) flagsAfterRefusal(flags, withBothVersions string, refusal guideOutput) string {
 	if strings.Contains(refusal.text, "deployment with both versions") {
 		return withBothVersions
 	}
@@ -261,14 +261,14 @@ func (r *guideReader) redeployment(flags, withBothVersions string, refusal guide
 func (r *guideReader) commandsOfRemedy(remedy, refusedCommand string) (commands []string) {
 	for _, at := range inlineCode.FindAllStringSubmatchIndex(remedy, -1) {
 		code := remedy[at[2]:at[3]]
-		if !r.applies(advice{text: signed(code), context: remedy[:at[0]]}) {
+		if !r.shouldFollow(advice{text: withApproverKeys(code), context: remedy[:at[0]]}) {
 			continue
 		}
 		flags, isForRefused := strings.CutPrefix("claviger "+code, subcommand.FindString(refusedCommand)+" --")
 		if isForRefused {
 			commands = append(commands, refusedCommand+" --"+flags)
 		} else if strings.HasPrefix(code, "claviger ") {
-			commands = append(commands, signed(code))
+			commands = append(commands, withApproverKeys(code))
 		}
 	}
 	for _, target := range sectionLink.FindAllStringSubmatch(remedy, -1) {
@@ -281,7 +281,7 @@ func (r *guideReader) commandsOfRemedy(remedy, refusedCommand string) (commands 
 			if step.event == allWorkloadsRun && !r.allStarted {
 				break
 			}
-			if step.event == noEvent && r.applies(advice{text: step.command, context: remedy}) {
+			if step.event == noEvent && r.shouldFollow(advice{text: step.command, context: remedy}) {
 				commands = append(commands, withSecondApprover(step.command))
 			}
 		}

@@ -8,71 +8,71 @@ import (
 // the overview and the terms.
 
 // backUpAt backs up all workloads, if the case has its backup at this step.
-func (s *guideStory) backUpAt(step string) {
+func (s *guideScenario) backUpAt(step string) {
 	if s.values[backupFactor] != step {
 		return
 	}
-	s.note("== backup")
+	s.addToTranscript("== backup")
 	if !s.storeHasFailed() {
-		s.reader.follow(s.reader.steps(backupGuide, "Create a backup"), nil)
+		s.reader.followSteps(s.reader.readSteps(backupGuide, "Create a backup"), nil)
 	}
-	s.must("mkdir backup; cp -a --sparse=always disk.img volumes backup")
+	s.mustRun("mkdir backup; cp -a --sparse=always disk.img volumes backup")
 	for _, item := range s.programs.items {
 		item.program.backedUp = true
 	}
-	s.judge.backedUp()
+	s.oracle.recordBackup()
 	s.hasBackup = true
 }
 
 // restoreBackup replaces the data of a stopped workload. A program keeps its current command, because settings are not part of a backup.
-func (s *guideStory) restoreBackup(w *guideWorkload) {
-	s.note("== the backup returns")
+func (s *guideScenario) restoreBackup(w *guideWorkload) {
+	s.addToTranscript("== the backup is restored")
 	w.backupDue = false
 	w.isRestored = true
 	if w == s.projects && !s.storeHasFailed() {
 		s.restoreHost()
 	}
 	if w == s.sealers {
-		s.must("cp -a backup/%[1]s/. %[1]s", sealedVolume)
+		s.mustRun("cp -a backup/%[1]s/. %[1]s", sealedVolume)
 	}
 	if w == s.guest {
-		s.must("cp --sparse=always backup/disk.img .")
+		s.mustRun("cp --sparse=always backup/disk.img .")
 	}
 	for _, item := range w.items {
 		if p := item.program; p != nil && p.backedUp {
-			s.must("rm -r %[1]s; cp -a backup/%[1]s %[1]s", p.volume)
+			s.mustRun("rm -r %[1]s; cp -a backup/%[1]s %[1]s", p.volume)
 		}
 		if !item.inCluster {
-			s.judge.backupRestored(item.name)
+			s.oracle.recordBackupRestore(item.name)
 		}
 	}
 }
 
 // restoreHost deletes the function host's data directory, and follows the backup guide to restore it at the same path.
-func (s *guideStory) restoreHost() {
-	s.must("rm -r data")
+func (s *guideScenario) restoreHost() {
+	s.mustRun("rm -r data")
 	s.reader.restoredBackup = true
-	steps := s.reader.steps(backupGuide, "Restore it", "Accept a backup")
+	steps := s.reader.readSteps(backupGuide, "Restore it", "Accept a backup")
 	for i := range steps {
 		steps[i].command = strings.ReplaceAll(steps[i].command, " restored", " data")
 	}
-	s.reader.follow(steps, func(guideEvent) bool {
-		s.host.start()
+	s.reader.followSteps(steps, func(guideEvent) bool {
+		s.host.startDaemon()
 		return s.host.process.Says("--accept-all") // otherwise it needs no acceptance, and the guide has ended
 	})
 }
 
 // restoreCluster destroys the cluster, and has the reader restore and repair it.
-func (s *guideStory) restoreCluster(isLast bool) {
-	s.note("== the cluster is lost")
-	for _, w := range s.workloads() {
-		w.backupDue = isLast && s.hasBackup && s.values[backupReturnFactor] == withCluster
+func (s *guideScenario) restoreCluster(isLast bool) {
+	s.addToTranscript("== the cluster is lost")
+	for _, w := range s.allWorkloads() {
+		w.backupDue = isLast && s.hasBackup && s.values[backupRestoreFactor] == withCluster
 		if w.starts != keepsRunning || w.backupDue {
-			s.stop(w)
+			s.stopWorkload(w)
 		}
 	}
 	s.loseCluster()
-	s.judge.clusterRestored()
+	s.oracle.recordClusterRestore()
 	s.reader.allStarted = false
 	// Only the first restore tries the outdated snapshot. A second one would use the newer archive that the first has left in the folder.
 	isFirst := !isLast || s.values[restoresFactor] == "1"
@@ -80,23 +80,23 @@ func (s *guideStory) restoreCluster(isLast bool) {
 		s.tryOutdatedSnapshot()
 	}
 	s.withScratchFolders(func() {
-		s.reader.follow(s.reader.steps(recoveryGuide, "Restore from a snapshot", "Repair after lost entries"), s.startWorkloads)
+		s.reader.followSteps(s.reader.readSteps(recoveryGuide, "Restore from a snapshot", "Repair after lost entries"), s.handleEvent)
 	})
 	s.checkOperators()
-	s.startWorkloads(allWorkloadsRun)
+	s.handleEvent(allWorkloadsRun)
 }
 
-// startWorkloads handles an event of the recovery guide. At workloadsStart it starts the workloads that the case starts before the
+// handleEvent handles an event of the recovery guide. At workloadsStart it starts the workloads that the case starts before the
 // confirmation. At allWorkloadsRun it starts the rest, and reports whether all items are available.
-func (s *guideStory) startWorkloads(event guideEvent) (happened bool) {
+func (s *guideScenario) handleEvent(event guideEvent) (happened bool) {
 	if event == allWorkloadsRun {
-		for _, w := range s.workloads() {
-			s.start(w)
+		for _, w := range s.allWorkloads() {
+			s.startWorkload(w)
 		}
-		s.reader.allStarted = s.openAll()
+		s.reader.allStarted = s.checkAllItems()
 		return s.reader.allStarted
 	}
-	for _, w := range s.workloads() {
+	for _, w := range s.allWorkloads() {
 		if w.stopped && w.starts != afterConfirmation {
 			s.startEarly(w)
 		}
@@ -106,14 +106,14 @@ func (s *guideStory) startWorkloads(event guideEvent) (happened bool) {
 
 // startEarly starts a workload during the repair. It may be refused then, but must not get wrong data or keys. The function host gets no
 // calls at that time.
-func (s *guideStory) startEarly(w *guideWorkload) {
-	s.start(w)
+func (s *guideScenario) startEarly(w *guideWorkload) {
+	s.startWorkload(w)
 	if w == s.projects {
 		return
 	}
 	for _, item := range w.items {
-		if got, said := item.read(); !said.failed {
-			s.judge.read(item.name, got)
+		if got, output := item.read(); !output.failed {
+			s.oracle.checkReading(item.name, got)
 		}
 	}
 }

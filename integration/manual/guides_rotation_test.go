@@ -13,37 +13,37 @@ import (
 // This file has the steps of TestGuidesLoseNothing that rotate and retire key versions. guides_test.go has the overview and the terms.
 
 // rotateKeys follows the rotation guide: it creates a version, has each workload re-encrypt its data, and disables the old version.
-func (s *guideStory) rotate() {
+func (s *guideScenario) rotateKeys() {
 	s.createVersion()
 	s.backUpAt(atNewVersion)
 	s.awaitStores()
 	for _, item := range s.guest.items {
-		s.open(item)
+		s.checkItem(item)
 	}
 	s.resealBlobs()
 	s.reencryptPrograms()
-	s.reader.follow(s.reader.steps(rotationGuide, "Re-encrypt the data", "Disable the old version"), nil)
+	s.reader.followSteps(s.reader.readSteps(rotationGuide, "Re-encrypt the data", "Disable the old version"), nil)
 	s.backUpAt(atRotationEnd)
 }
 
-func (s *guideStory) createVersion() {
+func (s *guideScenario) createVersion() {
 	s.host.rotationsDone = strings.Count(s.host.process.Output(), storesMoved)
-	s.reader.follow(s.reader.steps(rotationGuide, "Create the new version"), nil)
-	s.judge.rotated()
+	s.reader.followSteps(s.reader.readSteps(rotationGuide, "Create the new version"), nil)
+	s.oracle.recordRotation()
 	s.version++
 }
 
 // storeHasFailed reports whether the oracle has reported the function host's store. The scenario then continues without that store, to find
 // the failures of other items.
-func (s *guideStory) storeHasFailed() bool {
-	return s.judge.hasFailed(s.projects.items[0].name)
+func (s *guideScenario) storeHasFailed() bool {
+	return s.oracle.hasFailed(s.projects.items[0].name)
 }
 
 // awaitStores waits until the function host has re-encrypted its stores.
-func (s *guideStory) awaitStores() {
+func (s *guideScenario) awaitStores() {
 	// The reader can confirm a repair before a running host has noticed the restore. Its store must then be accepted, as its error says.
 	if s.projects.starts == keepsRunning {
-		s.open(s.projects.items[0])
+		s.checkItem(s.projects.items[0])
 	}
 	if s.storeHasFailed() {
 		return
@@ -57,10 +57,10 @@ func (s *guideStory) awaitStores() {
 }
 
 // reencryptPrograms redeploys each program as its page says. A program re-encrypts its data during the first redeployment.
-func (s *guideStory) reencryptPrograms() {
+func (s *guideScenario) reencryptPrograms() {
 	var running []guideItem
 	for _, item := range s.programs.items {
-		if p := item.program; len(p.changes) > 0 && s.open(item) {
+		if p := item.program; len(p.changes) > 0 && s.checkItem(item) {
 			p.deployed = p.changes[0]
 			running = append(running, item)
 		}
@@ -68,23 +68,23 @@ func (s *guideStory) reencryptPrograms() {
 	if len(running) == 0 && !s.t.Failed() {
 		s.t.Fatal("no guide shows how a program re-encrypts its data")
 	}
-	running = slices.DeleteFunc(running, func(item guideItem) bool { return !s.open(item) })
+	running = slices.DeleteFunc(running, func(item guideItem) bool { return !s.checkItem(item) })
 	s.backUpAt(atRedeployment)
 	for _, item := range running {
 		if item.program.otherKey == "" {
 			s.t.Fatalf("%s gets no second key from %s", item.name, item.program.deployed)
 		}
-		s.write(item.program.volume+"/reencrypted", "")
-		s.judge.reencrypted(item.name, item.program.otherKey)
+		s.writeFile(item.program.volume+"/reencrypted", "")
+		s.oracle.recordReencryption(item.name, item.program.otherKey)
 	}
 	s.backUpAt(atReencryption)
 	for _, item := range running {
 		for _, change := range item.program.changes[1:] {
 			if strings.HasPrefix(change, "--key ") {
 				item.program.deployed = change
-				s.open(item)
+				s.checkItem(item)
 			} else {
-				s.must("%s", change)
+				s.mustRun("%s", change)
 			}
 		}
 	}
@@ -93,12 +93,12 @@ func (s *guideStory) reencryptPrograms() {
 // followRefusedRetirement rotates, and checks that the first version cannot be retired, because the project without data still uses it.
 // That project has nothing to re-encrypt, so the reader runs 'claviger key moved' for it as the page shows. That command may be refused.
 // Either way, the project's key must not change, which the caller checks.
-func (s *guideStory) followRefusedRetirement() {
-	s.note("== retirement")
+func (s *guideScenario) followRefusedRetirement() {
+	s.addToTranscript("== retirement")
 	s.createVersion()
 	s.awaitStores()
-	s.open(s.projects.items[1])
-	refusal := s.run(s.reader.example(keyVersionsPage, "claviger key retire"))
+	s.checkItem(s.projects.items[1])
+	refusal := s.runCommand(s.reader.findExample(keyVersionsPage, "claviger key retire"))
 	if !refusal.failed {
 		s.t.Fatalf("the first version was retired, although a key without a record and a project need it:\n%s", refusal.text)
 	}
@@ -106,32 +106,32 @@ func (s *guideStory) followRefusedRetirement() {
 	if holder == "" {
 		s.t.Fatalf("the refusal does not list the project:\n%s", refusal.text)
 	}
-	move := regexp.MustCompile(`[a-z]+:\S+`).ReplaceAllString(s.reader.example(keyVersionsPage, "claviger key moved"), holder)
+	move := regexp.MustCompile(`[a-z]+:\S+`).ReplaceAllString(s.reader.findExample(keyVersionsPage, "claviger key moved"), holder)
 	move = strings.Replace(move, "--key-version 2", fmt.Sprint("--key-version ", s.version), 1)
-	s.reader.carryOut(move, nil, map[string]bool{})
+	s.reader.runWithAdvice(move, nil, map[string]bool{})
 }
 
 // addSecondHost deploys the project without data to another function host, and checks that it gets the same key on both.
-func (s *guideStory) addSecondHost() {
+func (s *guideScenario) addSecondHost() {
 	item := s.projects.items[1]
-	first, said := item.read()
-	if said.failed {
+	first, output := item.read()
+	if output.failed {
 		return // the oracle has already checked this refusal
 	}
 	other := &guideHost{site: s.guideSite, name: "other", port: testcluster.ReservePorts(s.t) + 1}
-	other.start()
-	s.must("cp -r signer signer-2; cd signer-2; rm -f seen.json; sed -i 's/:%d/:%d/' project.yaml deployment.json", s.host.port, other.port)
-	second, said := s.readWithRemedies(guideItem{read: func() (guideReading, guideOutput) {
-		if said := other.run("claviger fn deploy --dir signer-2"); said.failed {
-			return guideReading{}, said
+	other.startDaemon()
+	s.mustRun("cp -r signer signer-2; cd signer-2; rm -f seen.json; sed -i 's/:%d/:%d/' project.yaml deployment.json", s.host.port, other.port)
+	second, output := s.readWithRemedies(guideItem{read: func() (guideReading, guideOutput) {
+		if output := other.runCommand("claviger fn deploy --dir signer-2"); output.failed {
+			return guideReading{}, output
 		}
 		return other.keyItem("signer-2").read()
 	}})
-	if said.failed {
-		s.judge.stayedClosed(item.name, said.text)
+	if output.failed {
+		s.oracle.checkRefusal(item.name, output.text)
 		return
 	}
-	s.judge.readAtTwoHosts(item.name, first, second)
+	s.oracle.checkTwoHosts(item.name, first, second)
 }
 
 // storesMoved is what a function host logs when it has re-encrypted its data after a rotation.

@@ -26,25 +26,25 @@ type guideSealer struct {
 }
 
 // addSealer adds a guideSealer that uses the policy's newest key version.
-func (s *guideStory) addSealer(name string) {
-	s.must("mkdir -p %s", sealedVolume)
+func (s *guideScenario) addSealer(name string) {
+	s.mustRun("mkdir -p %s", sealedVolume)
 	p := &guideSealer{site: s.guideSite, name: name, version: uint64(s.version)}
-	p.pin = s.must("claviger policy show %s --pin 2>/dev/null", guidePolicy)
-	p.write("nothing")
-	s.add(s.sealers, guideItem{name: "the sealed file " + name, hasRecord: true, read: p.read, write: p.write})
+	p.pin = s.mustRun("claviger policy show %s --pin 2>/dev/null", guidePolicy)
+	p.sealData("nothing")
+	s.addItem(s.sealers, guideItem{name: "the sealed file " + name, hasRecord: true, read: p.unsealData, write: p.sealData})
 }
 
 // resealBlobs does what the rotation guide asks for sealed blobs.
-func (s *guideStory) resealBlobs() {
+func (s *guideScenario) resealBlobs() {
 	for _, item := range s.sealers.items {
-		if s.open(item) {
-			s.judge.wrote(item.name, item.write("sealed again"))
+		if s.checkItem(item) {
+			s.oracle.recordWrite(item.name, item.write("sealed again"))
 		}
 	}
 }
 
 // withKeys simulates one run of the program: it opens the keys, and calls work with them and the path of the blob.
-func (p *guideSealer) run(work func(ctx context.Context, keys *claviger.Keys, file string) error) error {
+func (p *guideSealer) withKeys(work func(ctx context.Context, keys *claviger.Keys, file string) error) error {
 	ctx, cancel := context.WithTimeout(p.site.t.Context(), harness.Timeout)
 	defer cancel()
 	keys, err := workloadtest.OpenKeys(ctx, p.pin, "orders", map[string]string{
@@ -59,8 +59,8 @@ func (p *guideSealer) run(work func(ctx context.Context, keys *claviger.Keys, fi
 	return work(ctx, keys, filepath.Join(p.site.dir, sealedVolume, p.name))
 }
 
-func (p *guideSealer) write(data string) (acknowledged string) {
-	err := p.run(func(ctx context.Context, keys *claviger.Keys, file string) error {
+func (p *guideSealer) sealData(data string) (acknowledged string) {
+	err := p.withKeys(func(ctx context.Context, keys *claviger.Keys, file string) error {
 		blob, err := keys.Seal(ctx, []byte(data), nil)
 		if err != nil {
 			return err
@@ -73,8 +73,8 @@ func (p *guideSealer) write(data string) (acknowledged string) {
 	return data
 }
 
-func (p *guideSealer) read() (got guideReading, _ guideOutput) {
-	err := p.run(func(ctx context.Context, keys *claviger.Keys, file string) error {
+func (p *guideSealer) unsealData() (got guideReading, _ guideOutput) {
+	err := p.withKeys(func(ctx context.Context, keys *claviger.Keys, file string) error {
 		blob, err := os.ReadFile(file)
 		if err != nil {
 			return err
@@ -88,7 +88,7 @@ func (p *guideSealer) read() (got guideReading, _ guideOutput) {
 		return err
 	})
 	if err != nil {
-		p.site.note("The program of the sealed file %s says: %v", p.name, err)
+		p.site.addToTranscript("The program of the sealed file %s says: %v", p.name, err)
 		return got, guideOutput{command: "orders", text: err.Error() + "\n", failed: true}
 	}
 	return got, guideOutput{}

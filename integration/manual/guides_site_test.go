@@ -51,13 +51,13 @@ func newGuideTerminal(t *testing.T) *guideTerminal {
 	return &guideTerminal{t: t, dir: dir, env: env}
 }
 
-func (g *guideTerminal) note(format string, args ...any) {
+func (g *guideTerminal) addToTranscript(format string, args ...any) {
 	fmt.Fprintf(&g.transcript, "%s ", time.Now().Format("04:05.0"))
 	fmt.Fprintf(&g.transcript, format+"\n", args...)
 }
 
-func (g *guideTerminal) shell(ctx context.Context, command string) *exec.Cmd {
-	g.note("$ %s", command)
+func (g *guideTerminal) newCommand(ctx context.Context, command string) *exec.Cmd {
+	g.addToTranscript("$ %s", command)
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", command)
 	cmd.Dir = g.dir
 	cmd.Env = g.env
@@ -66,10 +66,10 @@ func (g *guideTerminal) shell(ctx context.Context, command string) *exec.Cmd {
 	return cmd
 }
 
-func (g *guideTerminal) run(command string) guideOutput {
+func (g *guideTerminal) runCommand(command string) guideOutput {
 	ctx, cancel := context.WithTimeout(g.t.Context(), harness.Timeout)
 	defer cancel()
-	out, err := g.shell(ctx, command).CombinedOutput()
+	out, err := g.newCommand(ctx, command).CombinedOutput()
 	g.transcript.Write(out)
 	if ctx.Err() != nil {
 		g.t.Fatalf("%s timed out:\n%s", command, out)
@@ -78,24 +78,24 @@ func (g *guideTerminal) run(command string) guideOutput {
 }
 
 // mustRun runs a command that has to succeed, and returns its trimmed output. Unlike the guideReader, it follows no advice.
-func (g *guideTerminal) must(format string, args ...any) string {
+func (g *guideTerminal) mustRun(format string, args ...any) string {
 	g.t.Helper()
-	said := g.run(fmt.Sprintf(format, args...))
-	if said.failed {
-		g.t.Fatalf("the command failed:\n$ %s\n%s", said.command, said.text)
+	output := g.runCommand(fmt.Sprintf(format, args...))
+	if output.failed {
+		g.t.Fatalf("the command failed:\n$ %s\n%s", output.command, output.text)
 	}
-	return strings.TrimSpace(said.text)
+	return strings.TrimSpace(output.text)
 }
 
 // startServer starts a command in the background, and waits until it has printed one of the texts.
-func (g *guideTerminal) start(command string, anyOf ...string) *processtest.Process {
+func (g *guideTerminal) startServer(command string, anyOf ...string) *processtest.Process {
 	g.t.Helper()
-	p := harness.Start(g.t, command, g.shell(g.t.Context(), "exec "+command))
+	p := harness.Start(g.t, command, g.newCommand(g.t.Context(), "exec "+command))
 	harness.Await(g.t, p, anyOf...)
 	return p
 }
 
-func (g *guideTerminal) write(name, text string) {
+func (g *guideTerminal) writeFile(name, text string) {
 	g.t.Helper()
 	if err := os.WriteFile(filepath.Join(g.dir, name), []byte(text), 0o600); err != nil {
 		g.t.Fatal(err)
@@ -115,34 +115,34 @@ type guideSite struct {
 
 func newGuideSite(t *testing.T) *guideSite {
 	s := &guideSite{guideTerminal: newGuideTerminal(t), port: testcluster.ReservePorts(t)}
-	s.must("claviger sim init hardware >/dev/null")
+	s.mustRun("claviger sim init hardware >/dev/null")
 	s.bootEmptyMachine()
 	for _, name := range []string{"alice", "bob", "carol"} {
-		s.must("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name)
+		s.mustRun("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name)
 	}
 	for _, name := range []string{"alice", "bob", "pipeline"} {
-		s.must("ssh-keygen -q -t ed25519 -N '' -C %[1]s -f %[1]s", name)
+		s.mustRun("ssh-keygen -q -t ed25519 -N '' -C %[1]s -f %[1]s", name)
 	}
-	s.must("claviger here --machine builder --image clavigerd --kind tdx --json >registers.json")
-	s.must("claviger cluster init production --from-nodes --expected registers.json --operator alice.txt --operator bob.txt --operator carol.txt --node 127.0.0.1:%d >/dev/null", s.port+1)
-	s.must("claviger cluster apply production %s --yes >/dev/null", operatorKeys)
-	s.must("cp production/cluster.json .; cp cluster.json hardware") // where commands look without --cluster
-	s.clusterID = s.must(`grep -oP '"cluster_id": *"\K[0-9a-f]+' cluster.json`)
+	s.mustRun("claviger here --machine builder --image clavigerd --kind tdx --json >registers.json")
+	s.mustRun("claviger cluster init production --from-nodes --expected registers.json --operator alice.txt --operator bob.txt --operator carol.txt --node 127.0.0.1:%d >/dev/null", s.port+1)
+	s.mustRun("claviger cluster apply production %s --yes >/dev/null", operatorKeys)
+	s.mustRun("cp production/cluster.json .; cp cluster.json hardware") // where commands look without --cluster
+	s.clusterID = s.mustRun(`grep -oP '"cluster_id": *"\K[0-9a-f]+' cluster.json`)
 
-	s.must("claviger cluster team acme --member alice.pub %s >/dev/null", operatorKeys)
-	s.must("claviger sim quote --machine guest --image orders --kind tdx --out guest.quote >/dev/null")
-	s.must("claviger sim quote --machine host --image claviger-fn --out host.quote >/dev/null")
-	s.must("claviger policy new %s --from-quote guest.quote --from-quote host.quote --approver alice.pub --approver bob.pub --threshold 2 --writer pipeline.pub >orders.yaml", guidePolicy)
-	s.must("claviger policy propose orders.yaml --key alice >/dev/null")
-	s.constraint = s.must("claviger policy show %s --constraint", guidePolicy)
+	s.mustRun("claviger cluster team acme --member alice.pub %s >/dev/null", operatorKeys)
+	s.mustRun("claviger sim quote --machine guest --image orders --kind tdx --out guest.quote >/dev/null")
+	s.mustRun("claviger sim quote --machine host --image claviger-fn --out host.quote >/dev/null")
+	s.mustRun("claviger policy new %s --from-quote guest.quote --from-quote host.quote --approver alice.pub --approver bob.pub --threshold 2 --writer pipeline.pub >orders.yaml", guidePolicy)
+	s.mustRun("claviger policy propose orders.yaml --key alice >/dev/null")
+	s.constraint = s.mustRun("claviger policy show %s --constraint", guidePolicy)
 	return s
 }
 
 func (s *guideSite) bootEmptyMachine() {
 	s.machines++
-	s.must("rm -rf node; mkdir node")
+	s.mustRun("rm -rf node; mkdir node")
 	command := fmt.Sprintf("env CLAVIGER_MACHINE=kds-%d clavigerd-sim --setup node/node.yaml --door 127.0.0.1:%d", s.machines, s.port+101)
-	s.node = s.start(command, "management API")
+	s.node = s.startServer(command, "management API")
 }
 
 // loseCluster destroys the node with its disk, and boots an empty machine at its address.
@@ -158,16 +158,16 @@ func (s *guideSite) inGuest(command string) string {
 
 // withScratchFolders calls followGuide, and removes the folders that it has created, so that the guide can be followed again.
 func (s *guideSite) withScratchFolders(followGuide func()) {
-	before := s.folders()
+	before := s.listFolders()
 	followGuide()
-	for _, name := range s.folders() {
+	for _, name := range s.listFolders() {
 		if !slices.Contains(before, name) {
-			s.must("rm -r %s", name)
+			s.mustRun("rm -r %s", name)
 		}
 	}
 }
 
-func (s *guideSite) folders() (names []string) {
+func (s *guideSite) listFolders() (names []string) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		s.t.Fatal(err)

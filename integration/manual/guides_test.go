@@ -49,11 +49,11 @@ func TestGuidesLoseNothing(t *testing.T) {
 
 // A guideScenario runs one case. It causes the events, tells the reader which guide to follow, and reports the workloads' writes and
 // readings to the oracle.
-type guideStory struct {
+type guideScenario struct {
 	*guideSite
 	values guideCase
 	reader *guideReader
-	judge  *guideJudge
+	oracle *guideOracle
 
 	host                      *guideHost
 	projects, guest, programs *guideWorkload
@@ -71,18 +71,18 @@ type guideWorkload struct {
 	isRestored bool
 }
 
-func newGuideStory(t *testing.T, c guideCase) *guideStory {
+func newGuideScenario(t *testing.T, c guideCase) *guideScenario {
 	site := newGuideSite(t)
 	t.Cleanup(func() {
 		if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "transcript.txt"), []byte(site.transcript.String()), 0o600); err != nil {
 			t.Error(err)
 		}
 	})
-	return &guideStory{
+	return &guideScenario{
 		guideSite: site,
 		values:    c,
 		reader:    &guideReader{t: t, terminal: site.guideTerminal, clusterID: site.clusterID},
-		judge:     &guideJudge{t: t, items: map[string]*judgedItem{}},
+		oracle:    &guideOracle{t: t, items: map[string]*expectedItem{}},
 		host:      &guideHost{site: site, name: "data", port: testcluster.ReservePorts(t) + 1},
 		projects:  &guideWorkload{starts: c[hostFactor]},
 		guest:     &guideWorkload{starts: c[guestFactor]},
@@ -94,61 +94,61 @@ func newGuideStory(t *testing.T, c guideCase) *guideStory {
 
 // runAllPhases takes a snapshot, restores the cluster from it once or twice, and restores each workload's backup. The case decides what
 // happens between these steps.
-func (s *guideStory) tell() {
+func (s *guideScenario) runAllPhases() {
 	s.createWorkloads()
-	s.live(beforeSnapshot)
+	s.runPhase(beforeSnapshot)
 	if s.values[operatorsFactor] == operatorLeaves {
 		s.removeOperator()
 	}
-	s.reader.follow(s.reader.steps(recoveryGuide, "Take a snapshot"), nil)
-	s.judge.snapshotTaken = true
+	s.reader.followSteps(s.reader.readSteps(recoveryGuide, "Take a snapshot"), nil)
+	s.oracle.snapshotTaken = true
 	s.backUpAt(atSnapshot)
-	s.live(afterSnapshot)
+	s.runPhase(afterSnapshot)
 
 	twice := s.values[restoresFactor] == "2"
 	s.restoreCluster(!twice)
 	s.backUpAt(atRepair)
-	s.live(afterFirstRestore)
+	s.runPhase(afterFirstRestore)
 	if twice {
 		s.restoreCluster(true)
 	}
-	s.live(atTheEnd)
+	s.runPhase(atTheEnd)
 
-	for _, w := range s.workloads() {
+	for _, w := range s.allWorkloads() {
 		if !w.isRestored {
 			w.backupDue = true
-			s.stop(w)
-			s.start(w)
+			s.stopWorkload(w)
+			s.startWorkload(w)
 		}
 	}
-	s.openAll()
+	s.checkAllItems()
 	s.writeAll("at the end")
 	s.followRefusedRetirement()
-	s.openAll()
+	s.checkAllItems()
 	s.addSecondHost()
-	s.t.Logf("%d readings of %d items", s.judge.readings, len(s.judge.items))
+	s.t.Logf("%d readings of %d items", s.oracle.readings, len(s.oracle.items))
 }
 
-func (s *guideStory) workloads() []*guideWorkload {
+func (s *guideScenario) allWorkloads() []*guideWorkload {
 	return []*guideWorkload{s.projects, s.guest, s.programs, s.sealers}
 }
 
-func (s *guideStory) createWorkloads() {
-	s.host.start()
-	s.host.deploy("ledger", "project")
-	s.host.deploy("signer", "none")
-	s.add(s.projects, s.host.storeItem("ledger"))
-	s.add(s.projects, s.host.keyItem("signer"))
-	s.add(s.guest, s.diskItem())
-	s.add(s.guest, s.credentialItem("sessions"))
-	s.add(s.guest, s.secretItem())
+func (s *guideScenario) createWorkloads() {
+	s.host.startDaemon()
+	s.host.deployProject("ledger", "project")
+	s.host.deployProject("signer", "none")
+	s.addItem(s.projects, s.host.storeItem("ledger"))
+	s.addItem(s.projects, s.host.keyItem("signer"))
+	s.addItem(s.guest, s.diskItem())
+	s.addItem(s.guest, s.credentialItem("sessions"))
+	s.addItem(s.guest, s.secretItem())
 	s.addPrograms("db")
 	s.addSealer("db")
 	s.writeAll("at first")
 }
 
 // addPrograms starts the program of each page that shows one, with a new key name and the newest version.
-func (s *guideStory) addPrograms(keyName string) {
+func (s *guideScenario) addPrograms(keyName string) {
 	before := len(s.programs.items)
 	for _, page := range []string{rotationGuide, kubernetesGuide} {
 		name := keyName + "-" + strings.TrimSuffix(filepath.Base(page), ".md")
@@ -159,7 +159,7 @@ func (s *guideStory) addPrograms(keyName string) {
 		if s.version > 1 {
 			p.deployed = regexp.MustCompile(`version=1\b`).ReplaceAllString(p.deployed, fmt.Sprint("version=", s.version))
 		}
-		s.add(s.programs, p.item("the program "+name))
+		s.addItem(s.programs, p.asItem("the program "+name))
 	}
 	if len(s.programs.items) == before {
 		s.t.Fatal("no guide shows a program with a key record")
@@ -167,52 +167,52 @@ func (s *guideStory) addPrograms(keyName string) {
 }
 
 // addItem adds an item to a workload. Its first reading becomes the oracle's expected value.
-func (s *guideStory) add(w *guideWorkload, item guideItem) {
-	first, said := s.readWithRemedies(item)
-	if said.failed {
-		s.t.Errorf("the first reading of %s failed, and the reader has no remedy left:\n%s", item.name, said.text)
+func (s *guideScenario) addItem(w *guideWorkload, item guideItem) {
+	first, output := s.readWithRemedies(item)
+	if output.failed {
+		s.t.Errorf("the first reading of %s failed, and the reader has no remedy left:\n%s", item.name, output.text)
 		return
 	}
-	s.judge.created(item.name, first, item.hasRecord)
+	s.oracle.recordCreation(item.name, first, item.hasRecord)
 	w.items = append(w.items, item)
 }
 
 // runPhase rotates the keys, uses new key names and writes data, as far as the case has these events in the given phase.
-func (s *guideStory) live(moment string) {
-	s.note("== %s", moment)
-	if s.values[rotationFactor] == moment {
-		s.rotate()
+func (s *guideScenario) runPhase(phase string) {
+	s.addToTranscript("== %s", phase)
+	if s.values[rotationFactor] == phase {
+		s.rotateKeys()
 	}
-	if s.values[newNameFactor] == moment {
-		s.add(s.guest, s.credentialItem("db-2027"))
+	if s.values[newNameFactor] == phase {
+		s.addItem(s.guest, s.credentialItem("db-2027"))
 		s.addPrograms("db-2027")
 		s.addSealer("db-2027")
 	}
-	if s.values[writeFactor] == moment {
-		s.writeAll(moment)
+	if s.values[writeFactor] == phase {
+		s.writeAll(phase)
 	}
 }
 
 // readWithRemedies reads an item. After each refusal it tries one remedy and reads again, until no remedy is left.
-func (s *guideStory) readWithRemedies(item guideItem) (guideReading, guideOutput) {
+func (s *guideScenario) readWithRemedies(item guideItem) (guideReading, guideOutput) {
 	done := map[string]bool{}
 	for {
-		got, said := item.read()
-		if !said.failed || len(done) >= maxAdvice {
-			return got, said
+		got, output := item.read()
+		if !output.failed || len(done) >= maxAdvice {
+			return got, output
 		}
-		if !s.redeploy(item.program, said, done) && !s.reader.remedy(said, done) {
-			return got, said
+		if !s.redeployIfAdvised(item.program, output, done) && !s.reader.tryNextRemedy(output, done) {
+			return got, output
 		}
 	}
 }
 
 // redeployIfAdvised changes a program's flags if a refusal asks for that, and reports whether it did.
-func (s *guideStory) redeploy(p *guideProgram, refusal guideOutput, done map[string]bool) bool {
+func (s *guideScenario) redeployIfAdvised(p *guideProgram, refusal guideOutput, done map[string]bool) bool {
 	if p == nil || len(p.changes) == 0 {
 		return false
 	}
-	flags := s.reader.redeployment(p.deployed, p.changes[0], refusal)
+	flags := s.reader.flagsAfterRefusal(p.deployed, p.changes[0], refusal)
 	if flags == p.deployed || done[flags] {
 		return false
 	}
@@ -222,51 +222,51 @@ func (s *guideStory) redeploy(p *guideProgram, refusal guideOutput, done map[str
 }
 
 // checkItem reads an item with remedies, and has the oracle check the result. It reports whether the item is available.
-func (s *guideStory) open(item guideItem) bool {
-	if s.judge.hasFailed(item.name) {
+func (s *guideScenario) checkItem(item guideItem) bool {
+	if s.oracle.hasFailed(item.name) {
 		return false
 	}
-	got, said := s.readWithRemedies(item)
-	if said.failed {
-		s.note("%s stays closed", item.name)
-		s.judge.stayedClosed(item.name, said.text)
+	got, output := s.readWithRemedies(item)
+	if output.failed {
+		s.addToTranscript("%s stays unavailable", item.name)
+		s.oracle.checkRefusal(item.name, output.text)
 		return false
 	}
-	s.judge.read(item.name, got)
+	s.oracle.checkReading(item.name, got)
 	return true
 }
 
-func (s *guideStory) openAll() (allOpen bool) {
-	allOpen = true
-	for _, w := range s.workloads() {
+func (s *guideScenario) checkAllItems() (allAvailable bool) {
+	allAvailable = true
+	for _, w := range s.allWorkloads() {
 		for _, item := range w.items {
-			if !s.open(item) {
-				allOpen = false
+			if !s.checkItem(item) {
+				allAvailable = false
 			}
 		}
 	}
-	return allOpen
+	return allAvailable
 }
 
 // writeAll writes to every item that has data, except those for which the oracle has reported a failure.
-func (s *guideStory) writeAll(data string) {
+func (s *guideScenario) writeAll(data string) {
 	for _, item := range slices.Concat(s.projects.items, s.guest.items, s.programs.items, s.sealers.items) {
-		if item.write != nil && !s.judge.hasFailed(item.name) {
-			s.judge.wrote(item.name, item.write(data))
+		if item.write != nil && !s.oracle.hasFailed(item.name) {
+			s.oracle.recordWrite(item.name, item.write(data))
 		}
 	}
 }
 
-func (s *guideStory) stop(w *guideWorkload) {
+func (s *guideScenario) stopWorkload(w *guideWorkload) {
 	if w == s.projects && !w.stopped {
-		s.host.stop()
+		s.host.stopDaemon()
 	}
 	w.stopped = true
 }
 
 // startWorkload starts a stopped workload, and first restores its backup if that is due. Only the function host has a lasting process. The
 // other workloads start anew for each reading.
-func (s *guideStory) start(w *guideWorkload) {
+func (s *guideScenario) startWorkload(w *guideWorkload) {
 	if !w.stopped {
 		return
 	}
@@ -275,6 +275,6 @@ func (s *guideStory) start(w *guideWorkload) {
 		s.restoreBackup(w)
 	}
 	if w == s.projects {
-		s.host.start()
+		s.host.startDaemon()
 	}
 }

@@ -52,44 +52,44 @@ export function key() { return crypto.getProjectKey(); }
 
 // startDaemon starts the host unless it is running. It waits until the host is ready, or has logged an error or a command for the
 // approvers.
-func (h *guideHost) start() {
+func (h *guideHost) startDaemon() {
 	if h.process != nil && h.process.Lives() {
 		return
 	}
-	h.site.write(h.name+".yaml", fmt.Sprintf(`listen: {api: "127.0.0.1:%d", admin: "127.0.0.1:%d"}
+	h.site.writeFile(h.name+".yaml", fmt.Sprintf(`listen: {api: "127.0.0.1:%d", admin: "127.0.0.1:%d"}
 data: %s
 cluster: cluster.json
 runtime: %s
 open_to_any_owner: true
 sim: {world: hardware/world.json, machine: %[3]s}
 `, h.port, h.port+1, h.name, h.site.constraint))
-	h.process = h.site.start("claviger-fn-sim "+h.name+".yaml", "msg=ready", "level=ERROR", "claviger policy", "claviger repair")
+	h.process = h.site.startServer("claviger-fn-sim "+h.name+".yaml", "msg=ready", "level=ERROR", "claviger policy", "claviger repair")
 	h.logRead = 0
 }
 
-func (h *guideHost) stop() { h.process.End(syscall.SIGTERM) }
+func (h *guideHost) stopDaemon() { h.process.End(syscall.SIGTERM) }
 
 // deployProject creates and deploys a project with the given "data" setting.
-func (h *guideHost) deploy(project, data string) {
-	h.site.must("claviger fn init %s --host http://127.0.0.1:%d --runtime %s >/dev/null", project, h.port, h.site.constraint)
-	h.site.must("rm %[1]s/*.test.js; sed -i 's/^data:.*/data: %[2]s/' %[1]s/project.yaml", project, data)
-	h.site.write(project+"/index.js", guideFunctions)
-	h.site.must("claviger fn deploy --dir %s", project)
+func (h *guideHost) deployProject(project, data string) {
+	h.site.mustRun("claviger fn init %s --host http://127.0.0.1:%d --runtime %s >/dev/null", project, h.port, h.site.constraint)
+	h.site.mustRun("rm %[1]s/*.test.js; sed -i 's/^data:.*/data: %[2]s/' %[1]s/project.yaml", project, data)
+	h.site.writeFile(project+"/index.js", guideFunctions)
+	h.site.mustRun("claviger fn deploy --dir %s", project)
 }
 
 // runCommand runs a command against the host. If it fails, the output also has the warnings that the host has logged since the last
 // success, because an operator would look there.
-func (h *guideHost) run(command string) guideOutput {
-	said := h.site.run(command)
+func (h *guideHost) runCommand(command string) guideOutput {
+	output := h.site.runCommand(command)
 	log := h.process.Output()
-	if !said.failed {
+	if !output.failed {
 		h.logRead = len(log)
-		return said
+		return output
 	}
 	warnings := warningsIn(log[h.logRead:])
-	h.site.note("The host has logged:\n%s", warnings)
-	said.text += warnings
-	return said
+	h.site.addToTranscript("The host has logged:\n%s", warnings)
+	output.text += warnings
+	return output
 }
 
 // warningsIn returns the quoted values of the warnings and errors in a log, each on lines of its own.
@@ -104,20 +104,20 @@ func warningsIn(log string) (text string) {
 	return text
 }
 
-func (h *guideHost) call(project, call string) guideOutput {
-	return h.run("claviger fn call --timeout 30s --dir " + project + " " + call)
+func (h *guideHost) callFunction(project, call string) guideOutput {
+	return h.runCommand("claviger fn call --timeout 30s --dir " + project + " " + call)
 }
 
 // storeItem is the value that a project keeps in its store.
 func (h *guideHost) storeItem(project string) guideItem {
 	read := func() (guideReading, guideOutput) {
-		said := h.call(project, "get")
-		return guideReading{data: lastLineOf(said.text)}, said
+		output := h.callFunction(project, "get")
+		return guideReading{data: lastLineOf(output.text)}, output
 	}
 	write := func(data string) (acknowledged string) {
 		for i := range 3 { // a single write could go unnoticed, because a store may be one commit ahead of its rollback register
 			acknowledged = fmt.Sprintf(`"%s, part %d"`, data, i+1)
-			h.site.must("claviger fn call --dir %s put '%s'", project, acknowledged)
+			h.site.mustRun("claviger fn call --dir %s put '%s'", project, acknowledged)
 		}
 		return acknowledged
 	}
@@ -127,8 +127,8 @@ func (h *guideHost) storeItem(project string) guideItem {
 // keyItem is the key of a project without data.
 func (h *guideHost) keyItem(project string) guideItem {
 	read := func() (guideReading, guideOutput) {
-		said := h.call(project, "key")
-		return guideReading{key: lastLineOf(said.text)}, said
+		output := h.callFunction(project, "key")
+		return guideReading{key: lastLineOf(output.text)}, output
 	}
 	return guideItem{name: "the project without data", hasRecord: true, read: read}
 }
@@ -151,8 +151,8 @@ func (s *guideSite) execStart(unit, options string) string {
 
 // diskItem is a guest's encrypted disk. Reading it boots the guest: its unit opens the disk, and then each timer of that unit fires.
 func (s *guideSite) diskItem() guideItem {
-	s.must("truncate -s 20M disk.img")
-	s.must("%s", s.inGuest("claviger disk format disk.img data"))
+	s.mustRun("truncate -s 20M disk.img")
+	s.mustRun("%s", s.inGuest("claviger disk format disk.img data"))
 	const unit = "claviger-disk@.service"
 	// Opening needs the device mapper. The command 'test' obtains the same key, and tries it on the header.
 	open := strings.NewReplacer("disk open", "disk test", " --retry", "").Replace(s.execStart(unit, ""))
@@ -161,13 +161,13 @@ func (s *guideSite) diskItem() guideItem {
 		s.t.Fatalf("%s starts no timer", unit)
 	}
 	read := func() (guideReading, guideOutput) {
-		said := s.run(open)
+		output := s.runCommand(open)
 		for _, timer := range timers {
-			if !said.failed {
-				s.run(s.execStart(timer[1]+".service", "")) // a failure is ignored, because systemd would silently retry
+			if !output.failed {
+				s.runCommand(s.execStart(timer[1]+".service", "")) // a failure is ignored, because systemd would silently retry
 			}
 		}
-		return guideReading{}, said
+		return guideReading{}, output
 	}
 	return guideItem{name: "the disk", hasRecord: true, read: read}
 }
@@ -178,7 +178,7 @@ func (s *guideSite) credentialItem(keyName string) guideItem {
 		socket := filepath.Join(os.TempDir(), "claviger-"+rand.Text()) // the path of a socket must be short
 		defer os.Remove(socket)
 		command := s.execStart("claviger-credentials.service", "--key "+keyName+"=db.key") + " --socket " + socket
-		server := s.start(command, "msg=ready")
+		server := s.startServer(command, "msg=ready")
 		key := s.loadCredential(socket, "db.key")
 		if err := server.Await(harness.Timeout, "credential given", "no credential"); err != nil {
 			s.t.Fatal(err)
@@ -197,13 +197,13 @@ const secretValueFile = "password"
 // secretItem is a secret that the policy's writer replaces, and that a guest reads.
 func (s *guideSite) secretItem() guideItem {
 	write := func(data string) string {
-		s.write(secretValueFile, data)
-		s.must("claviger secret put %s/password --file %s --key pipeline", guidePolicy, secretValueFile)
+		s.writeFile(secretValueFile, data)
+		s.mustRun("claviger secret put %s/password --file %s --key pipeline", guidePolicy, secretValueFile)
 		return data
 	}
 	read := func() (guideReading, guideOutput) {
-		said := s.run(s.inGuest("claviger run") + ` --secret password=password -- sh -c 'cat $CLAVIGER_KEYS/password; echo'`)
-		return guideReading{data: lastLineOf(said.text)}, said
+		output := s.runCommand(s.inGuest("claviger run") + ` --secret password=password -- sh -c 'cat $CLAVIGER_KEYS/password; echo'`)
+		return guideReading{data: lastLineOf(output.text)}, output
 	}
 	write("nothing")
 	return guideItem{name: "the writer's secret", hasRecord: true, inCluster: true, read: read, write: write}
@@ -271,21 +271,21 @@ func (s *guideSite) programOf(page, keyName string) *guideProgram {
 	for _, step := range steps[1:] {
 		p.changes = append(p.changes, ours.Replace(step))
 	}
-	s.must("mkdir -p %[1]s; echo nothing >%[1]s/data", p.volume)
+	s.mustRun("mkdir -p %[1]s; echo nothing >%[1]s/data", p.volume)
 	return p
 }
 
 // runOnce runs the program, which prints its data and a hash of each of its keys. During a rotation it has two keys. The reading has the
 // second one if the marker file "reencrypted" is in its volume.
-func (p *guideProgram) start() (got guideReading, said guideOutput) {
+func (p *guideProgram) runOnce() (got guideReading, output guideOutput) {
 	const script = `echo "data $(cat $0/data)"; cd $CLAVIGER_KEYS; sha256sum *`
-	said = p.site.run(fmt.Sprintf("%s %s -- sh -c '%s' %s", p.site.inGuest("claviger run"), p.deployed, script, p.volume))
-	if data := regexp.MustCompile(`(?m)^data (.*)`).FindStringSubmatch(said.text); data != nil {
+	output = p.site.runCommand(fmt.Sprintf("%s %s -- sh -c '%s' %s", p.site.inGuest("claviger run"), p.deployed, script, p.volume))
+	if data := regexp.MustCompile(`(?m)^data (.*)`).FindStringSubmatch(output.text); data != nil {
 		got.data = data[1]
 	}
 	var others []string
 	p.otherKey = ""
-	for _, m := range regexp.MustCompile(`(?m)^([0-9a-f]{64})  (\S+)$`).FindAllStringSubmatch(said.text, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^([0-9a-f]{64})  (\S+)$`).FindAllStringSubmatch(output.text, -1) {
 		if m[2] == p.keyFile {
 			got.key = m[1]
 		} else {
@@ -298,13 +298,13 @@ func (p *guideProgram) start() (got guideReading, said guideOutput) {
 	if _, err := os.Stat(filepath.Join(p.site.dir, p.volume, "reencrypted")); err == nil && p.otherKey != "" {
 		got.key = p.otherKey
 	}
-	return got, said
+	return got, output
 }
 
-func (p *guideProgram) item(name string) guideItem {
+func (p *guideProgram) asItem(name string) guideItem {
 	write := func(data string) string {
-		p.site.write(p.volume+"/data", data)
+		p.site.writeFile(p.volume+"/data", data)
 		return data
 	}
-	return guideItem{name: name, hasRecord: true, read: p.start, write: write, program: p}
+	return guideItem{name: name, hasRecord: true, read: p.runOnce, write: write, program: p}
 }

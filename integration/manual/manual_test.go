@@ -47,7 +47,7 @@ func newPageReader(t *testing.T, env []string) *pageReader {
 		"127.0.0.1:7500", fmt.Sprint("127.0.0.1:", port+202), "--port 7500", fmt.Sprint("--port ", port+202), " python3 ", " " + debianPython + " ",
 	}
 	changes = append(changes, sourceFlag(t)...)
-	return &pageReader{newUser: &newUser{t: t, dir: t.TempDir(), env: slices.Clone(env), port: port}, adapt: strings.NewReplacer(changes...)}
+	return &pageReader{userShell: &userShell{t: t, dir: t.TempDir(), env: slices.Clone(env), port: port}, adapt: strings.NewReplacer(changes...)}
 }
 
 // sourceFlag returns the replacements that the Go tutorials ask for after a build with -trimpath, and nothing after other builds.
@@ -68,8 +68,8 @@ func sourceFlag(t *testing.T) []string {
 func installCommands(t *testing.T) string {
 	t.Helper()
 	bin := t.TempDir()
-	installer := &newUser{t: t, dir: harness.Checkout(), env: append(os.Environ(), "GOBIN="+bin)}
-	installer.types(markdowntest.Script(repo.ReadFile(t, "docs/tutorials/first-key.md")))
+	installer := &userShell{t: t, dir: harness.Checkout(), env: append(os.Environ(), "GOBIN="+bin)}
+	installer.runCommand(markdowntest.Script(repo.ReadFile(t, "docs/tutorials/first-key.md")))
 	return bin
 }
 
@@ -89,9 +89,9 @@ func followFirstKey(r *pageReader) {
 
 func followExistingService(r *pageReader) {
 	needVaultClients(r.t)
-	r.write("shop.py", []byte(r.adapt.Replace(repo.ReadFile(r.t, agentExample))))
+	r.writeFile("shop.py", []byte(r.adapt.Replace(repo.ReadFile(r.t, agentExample))))
 	r.followPage(agentGuide)
-	r.types("! claviger agent --machine m1 --image other --policy $POLICY --vault "+harness.Address(r.t)+" --vault-token-file other-token", "policy denied")
+	r.runCommand("! claviger agent --machine m1 --image other --policy $POLICY --vault "+harness.Address(r.t)+" --vault-token-file other-token", "policy denied")
 }
 
 func followFirstApp(r *pageReader) {
@@ -107,12 +107,12 @@ func followAppGuides(r *pageReader) {
 	r.followPage("docs/how-to/functions.md")
 	r.followPage(backups)
 
-	r.types("claviger app call notes write 'after the backup'")
+	r.runCommand("claviger app call notes write 'after the backup'")
 	r.server.Stop(r.t)
-	await := r.starts("CLAVIGER_DATA=restored notes/notes", "--accept-all")
-	r.types(markdowntest.First(r.t, repo.ReadFile(r.t, backups), "sh"))
+	await := r.startServer("CLAVIGER_DATA=restored notes/notes", "--accept-all")
+	r.runCommand(markdowntest.First(r.t, repo.ReadFile(r.t, backups), "sh"))
 	await("msg=listening")
-	r.types("claviger app call --resume notes read", "^buy tea$")
+	r.runCommand("claviger app call --resume notes read", "^buy tea$")
 }
 
 func followFirstFunction(r *pageReader) {
@@ -123,36 +123,36 @@ func followFirstFunction(r *pageReader) {
 
 func followApproverGuides(r *pageReader) {
 	shelltest.NeedPrograms(r.t, "ssh-keygen")
-	r.starts("claviger dev", "Interrupt to stop")
+	r.startServer("claviger dev", "Interrupt to stop")
 	r.followPage("docs/how-to/policies.md")
-	r.types("claviger sim quote --machine laptop --image orders --image-version 2 --out two.bin")
-	r.types("claviger policy new acme/orders --approver alice.pub --from-quote two.bin >next.yaml")
-	r.types("claviger policy dry-run next.yaml --key alice", "LOSES access")
-	r.types("claviger policy history acme/orders", `^2\. change`)
+	r.runCommand("claviger sim quote --machine laptop --image orders --image-version 2 --out two.bin")
+	r.runCommand("claviger policy new acme/orders --approver alice.pub --from-quote two.bin >next.yaml")
+	r.runCommand("claviger policy dry-run next.yaml --key alice", "LOSES access")
+	r.runCommand("claviger policy history acme/orders", `^2\. change`)
 	for _, page := range []string{"revoke", "rotation", "secrets"} {
 		r.followPage("docs/how-to/" + page + ".md")
 	}
 }
 
 func followAuditGuide(r *pageReader) {
-	r.starts("claviger dev", "Interrupt to stop")
+	r.startServer("claviger dev", "Interrupt to stop")
 	r.followPage("docs/how-to/audit.md")
 }
 
 func followEvidenceGuides(r *pageReader) {
-	r.starts("claviger dev", "Interrupt to stop")
+	r.startServer("claviger dev", "Interrupt to stop")
 	r.followPage("docs/how-to/verify-evidence.md")
-	r.types(markdowntest.Script(repo.ReadFile(r.t, "docs/reference/go-sdk.md")), "^age1")
+	r.runCommand(markdowntest.Script(repo.ReadFile(r.t, "docs/reference/go-sdk.md")), "^age1")
 	// The security levels of docs/reference/policies.md.
 	const outdated = "claviger key derive --machine laptop --image orders --name db --purpose aes-256 --out-of-date-tcb --constraint "
-	r.types(outdated+"$BUILD", "^key ")
-	r.types("! "+outdated+`"$BUILD SEC:SECURE"`, "OutOfDate")
+	r.runCommand(outdated+"$BUILD", "^key ")
+	r.runCommand("! "+outdated+`"$BUILD SEC:SECURE"`, "OutOfDate")
 }
 
 // checkExcerpt checks that a page quotes a generated file correctly.
 func (r *pageReader) checkExcerpt(page, language, file string) {
 	r.t.Helper()
-	if excerpt := markdowntest.First(r.t, repo.ReadFile(r.t, page), language); !strings.Contains(string(r.read(file)), excerpt) {
+	if excerpt := markdowntest.First(r.t, repo.ReadFile(r.t, page), language); !strings.Contains(string(r.readFile(file)), excerpt) {
 		r.t.Errorf("%s quotes code that is not in %s:\n%s", page, file, excerpt)
 	}
 }

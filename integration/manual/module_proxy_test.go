@@ -36,7 +36,7 @@ func laptopWithGo(t *testing.T) []string {
 	}
 	home := t.TempDir()
 	bin, proxy := filepath.Join(home, "bin"), filepath.Join(home, "proxy")
-	if err := errors.Join(publish(proxy), os.Mkdir(bin, 0o700), os.Symlink(filepath.Join(host["GOROOT"], "bin", "go"), filepath.Join(bin, "go"))); err != nil {
+	if err := errors.Join(writeModuleProxy(proxy), os.Mkdir(bin, 0o700), os.Symlink(filepath.Join(host["GOROOT"], "bin", "go"), filepath.Join(bin, "go"))); err != nil {
 		t.Fatal(err)
 	}
 	for _, tool := range []string{"gcc", "as", "ld"} { // without a C toolchain, Go turns cgo off and cannot reuse this machine's build cache
@@ -61,7 +61,7 @@ func (f sourceFile) Lstat() (fs.FileInfo, error)  { return os.Lstat("../../" + s
 func (f sourceFile) Open() (io.ReadCloser, error) { return os.Open("../../" + string(f)) }
 
 // writeModuleProxy fills a folder for GOPROXY=file://, with this checkout as laptopVersion.
-func publish(proxy string) error {
+func writeModuleProxy(proxy string) error {
 	leftOut := []string{"node_modules", "testdata", "dist", "bin", "mkosi.tools", "mkosi.cache"}
 	var list []zip.File
 	err := fs.WalkDir(os.DirFS(harness.Checkout()), ".", func(name string, d fs.DirEntry, err error) error {
@@ -75,9 +75,9 @@ func publish(proxy string) error {
 		return err
 	})
 	var archive bytes.Buffer
-	mod, unread := os.ReadFile("../../go.mod")
+	mod, readErr := os.ReadFile("../../go.mod")
 	dir := filepath.Join(proxy, repo.Module, "@v")
-	err = errors.Join(err, unread, zip.Create(&archive, gomodule.Version{Path: repo.Module, Version: laptopVersion}, list), os.MkdirAll(dir, 0o700))
+	err = errors.Join(err, readErr, zip.Create(&archive, gomodule.Version{Path: repo.Module, Version: laptopVersion}, list), os.MkdirAll(dir, 0o700))
 	info := []byte(`{"Version":"` + laptopVersion + `","Time":"2026-01-01T00:00:00Z"}`)
 	for name, content := range map[string][]byte{
 		"list": nil, "../@latest": info, laptopVersion + ".info": info, laptopVersion + ".mod": mod, laptopVersion + ".zip": archive.Bytes(),

@@ -41,12 +41,12 @@ func TestClusterTutorialEditsItsOwnAddresses(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	script := markdowntest.Script(repo.ReadFile(t, clusterTutorial))
-	u := &newUser{t: t, dir: t.TempDir(), env: readerEnvironment(commandsOfThePages(t))}
-	u.types("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
+	u := &userShell{t: t, dir: t.TempDir(), env: readerEnvironment(commandsOfThePages(t))}
+	u.runCommand("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
 	constraint := strings.ReplaceAll("TD:x RTMR0:x RTMR1:x RTMR2:x", "x", strings.Repeat("ab", 48))
-	u.types("claviger cluster init lab --constraint '" + constraint + "' --operator alice.txt " + regexp.MustCompile(`--node .*`).FindString(script))
-	u.types(regexp.MustCompile(`(?m)^sed .*`).FindString(script))
-	u.types("cat lab/cluster.yaml", ` a: 127.0.0.1:7104$`, ` b: 127.0.0.1:7102$`, ` c: 127.0.0.1:7103$`)
+	u.runCommand("claviger cluster init lab --constraint '" + constraint + "' --operator alice.txt " + regexp.MustCompile(`--node .*`).FindString(script))
+	u.runCommand(regexp.MustCompile(`(?m)^sed .*`).FindString(script))
+	u.runCommand("cat lab/cluster.yaml", ` a: 127.0.0.1:7104$`, ` b: 127.0.0.1:7102$`, ` c: 127.0.0.1:7103$`)
 }
 
 // runClusterTutorial runs the tutorial's commands in an empty folder, and expects the output that the page shows, in its order.

@@ -119,14 +119,14 @@ kill $app $dev`, base+301, page))
 }
 
 var (
-	link    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
-	spoken  = regexp.MustCompile(`[^a-z0-9 _-]+`)
+	link              = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	heading           = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	droppedFromAnchor = regexp.MustCompile(`[^a-z0-9 _-]+`)
 )
 
 // anchorOf returns the URL fragment that GitHub gives a heading.
-func anchor(heading string) string {
-	return strings.ReplaceAll(spoken.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
+func anchorOf(heading string) string {
+	return strings.ReplaceAll(droppedFromAnchor.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
 }
 
 // Every relative link in the repository's Markdown files leads to an existing file and heading.
@@ -176,7 +176,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 
 func hasHeading(page, place string) bool {
 	for _, h := range heading.FindAllStringSubmatch(page, -1) {
-		if anchor(h[1]) == place {
+		if anchorOf(h[1]) == place {
 			return true
 		}
 	}

@@ -30,7 +30,7 @@ import (
 
 // startDevBesideCheckout starts 'claviger dev' in a folder from which ../claviger is the checkout, as the pages assume. It returns that
 // folder, the function host's URL, and a function that runs a page's commands there.
-func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
+func startDevBesideCheckout(t *testing.T) (dir, host string, run func(script string) string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "first")
 	if err := os.Symlink(harness.Checkout(), filepath.Join(dir, "..", "claviger")); err != nil {
@@ -48,7 +48,7 @@ func TestProxyPage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	shelltest.NeedPrograms(t, "curl", "python3", "java")
-	dir, _, run := readerOf(t)
+	dir, _, run := startDevBesideCheckout(t)
 	page, listen := repo.ReadFile(t, "docs/how-to/proxy.md"), harness.Address(t)
 	for _, name := range []string{"call.py", "Call.java"} {
 		code := repo.ReadFile(t, "examples/callers/"+name)
@@ -95,7 +95,7 @@ func startProxy(t *testing.T, dir string, flags ...string) runningProxy {
 	return runningProxy{t, printed.Address, string(token)}
 }
 
-func (p runningProxy) post(path, body string) string {
+func (p runningProxy) postWithToken(path, body string) string {
 	p.t.Helper()
 	req, _ := http.NewRequest(http.MethodPost, p.url+path, strings.NewReader(body))
 	req.Header.Set("Claviger-Token", p.token)
@@ -137,7 +137,7 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	shelltest.NeedPrograms(t, "chromium")
-	dir, _, run := readerOf(t)
+	dir, _, run := startDevBesideCheckout(t)
 	run("claviger fn init open --worker\ncat >open/index.js <<'END'\n" + openWorker + "\nEND\nclaviger fn deploy --dir open")
 	proxy := startProxy(t, dir, "--dir", "open", "--worker", "--sim", "claviger-dev/world.json")
 
@@ -195,7 +195,7 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	if !maps.Equal(refusals, want) {
 		t.Errorf("the proxy's error codes = %v, want %v", refusals, want)
 	}
-	if got := proxy.post("/", ""); got != "request 1" {
+	if got := proxy.postWithToken("/", ""); got != "request 1" {
 		t.Errorf("a program's request returned %s, want \"request 1\", because no page may have reached the worker", got)
 	}
 }
@@ -218,7 +218,7 @@ func TestProxyFollowsKeys(t *testing.T) {
 	keys := map[string]bool{}
 	count := func(want int) {
 		t.Helper()
-		if got := proxy.post("/call/count", "[]"); got != fmt.Sprintf(`{"value":%d,"outcome":"happened"}`, want) {
+		if got := proxy.postWithToken("/call/count", "[]"); got != fmt.Sprintf(`{"value":%d,"outcome":"happened"}`, want) {
 			t.Fatalf("call count: got %s, want the value %d and the outcome happened", got, want)
 		}
 		var seen struct {

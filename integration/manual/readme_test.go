@@ -23,9 +23,9 @@ func TestReadme(t *testing.T) {
 		case "go test ./...": // the short tier, which CI runs by itself
 		case "claviger dev":
 			r.dir = t.TempDir()
-			r.starts(command, "Interrupt to stop")
+			r.startServer(command, "Interrupt to stop")
 		default:
-			r.types(command)
+			r.runCommand(command)
 		}
 	}
 

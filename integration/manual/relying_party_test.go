@@ -119,24 +119,24 @@ func TestRelyingPartyExamples(t *testing.T) {
 // respect.
 func resultCases(r *pageReader) map[string]resultCase {
 	r.t.Helper()
-	printed := r.types("claviger attest jwks --cluster claviger-dev/cluster.json --constraint $BUILD")
+	printed := r.runCommand("claviger attest jwks --cluster claviger-dev/cluster.json --constraint $BUILD")
 	expected := func(name string) string {
 		return regexp.MustCompile(`(?m)^expected ` + name + `: (.*)$`).FindStringSubmatch(printed)[1]
 	}
 	good := resultCase{
-		Token: strings.TrimSpace(string(r.read("result.jwt"))), JWKS: r.read("jwks.json"), Issuer: expected("issuer"), Constraint: expected("constraint"),
-		Nonce: r.types(`printf %s "$NONCE"`), ReportData: r.types(`printf %s "$HASH"`), want: "^accepted sgx$",
+		Token: strings.TrimSpace(string(r.readFile("result.jwt"))), JWKS: r.readFile("jwks.json"), Issuer: expected("issuer"), Constraint: expected("constraint"),
+		Nonce: r.runCommand(`printf %s "$NONCE"`), ReportData: r.runCommand(`printf %s "$HASH"`), want: "^accepted sgx$",
 	}
 	// attested has the cluster sign a result, and checks its status. With "affirming", only the example's own checks can refuse it.
 	attested := func(flags, status, want string) resultCase {
-		r.types(`rm -f other.jwt; claviger attest --sim claviger-dev/world.json --token-out other.jwt `+flags+" || true", "^status +"+status)
+		r.runCommand(`rm -f other.jwt; claviger attest --sim claviger-dev/world.json --token-out other.jwt `+flags+" || true", "^status +"+status)
 		c := good
-		c.Token, c.want = strings.TrimSpace(string(r.read("other.jwt"))), want
+		c.Token, c.want = strings.TrimSpace(string(r.readFile("other.jwt"))), want
 		return c
 	}
 	const ours = `--nonce "$NONCE" --report-data $HASH `
-	r.types("claviger sim quote --machine laptop --image orders --out copied.bin")
-	foreignBuild := regexp.MustCompile(`(?m)^MRENCLAVE +(\w+)`).FindStringSubmatch(r.types("claviger attest --sim claviger-dev/world.json --machine attic --image foreign"))[1]
+	r.runCommand("claviger sim quote --machine laptop --image orders --out copied.bin")
+	foreignBuild := regexp.MustCompile(`(?m)^MRENCLAVE +(\w+)`).FindStringSubmatch(r.runCommand("claviger attest --sim claviger-dev/world.json --machine attic --image foreign"))[1]
 	forged := signedAgain(r.t, good, nil, "(?i)signature verification failed")
 	forged.JWKS = good.JWKS
 	return map[string]resultCase{

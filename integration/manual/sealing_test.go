@@ -15,14 +15,14 @@ func followSealing(r *pageReader) {
 	const tutorial = "docs/tutorials/sealing.md"
 	const maxMainLines, maxBinarySize = 20, 16_000_000
 	r.followPage(tutorial)
-	source := string(r.read("orders/main.go"))
+	source := string(r.readFile("orders/main.go"))
 	for line := range strings.Lines(markdowntest.First(r.t, repo.ReadFile(r.t, tutorial), "go")) {
 		if !strings.Contains(source, line) {
 			r.t.Errorf("%s quotes a line that is not in main.go: %s", tutorial, line)
 		}
 	}
 
-	r.types("go build -o orders . && ./orders", "contains: two chairs")
+	r.runCommand("go build -o orders . && ./orders", "contains: two chairs")
 	info, err := os.Stat(filepath.Join(r.dir, "orders/orders"))
 	if err != nil {
 		r.t.Fatal(err)
@@ -33,5 +33,5 @@ func followSealing(r *pageReader) {
 	if lines == 0 || lines > maxMainLines || imports != 1 || info.Size() > maxBinarySize {
 		r.t.Errorf("want at most %d lines, one import, and at most %d bytes", maxMainLines, maxBinarySize)
 	}
-	r.types("! go run -tags nosim .", "claviger: invalid configuration: the pin: .* built without the simulator")
+	r.runCommand("! go run -tags nosim .", "claviger: invalid configuration: the pin: .* built without the simulator")
 }

@@ -28,7 +28,7 @@ import (
 // tutorials_test.go lists how such a run differs from a reader's.
 // TestGuidesLoseNothing reads the guides on recovery, rotation and backups in another way, which guides_notation_test.go describes.
 type pageReader struct {
-	*newUser
+	*userShell
 	adapt  *strings.Replacer // puts free ports into commands, files and output
 	values map[string]string // the real value of each shortened one
 	server *processtest.Process
@@ -61,12 +61,12 @@ func (r *pageReader) followPage(name string) {
 		case file != "" && language == "diff":
 			before := regexp.MustCompile(`(?m)^(\+.*\n|.)`).ReplaceAllString(text, "")
 			after := regexp.MustCompile(`(?m)^(-.*\n|.)`).ReplaceAllString(text, "")
-			r.write(file, []byte(texttest.ReplaceOnce(r.t, string(r.read(file)), before, after)))
+			r.writeFile(file, []byte(texttest.ReplaceOnce(r.t, string(r.readFile(file)), before, after)))
 		case file != "":
 			if err := os.MkdirAll(filepath.Join(r.dir, filepath.Dir(file)), 0o700); err != nil {
 				r.t.Fatal(err)
 			}
-			r.write(file, []byte(text))
+			r.writeFile(file, []byte(text))
 		}
 	}
 	if commands == 0 {
@@ -85,7 +85,7 @@ func (r *pageReader) typeCommand(command, shown string) {
 	}
 	if variable := setsVariable.FindStringSubmatch(command); variable != nil {
 		export, name := variable[1], variable[2]
-		value, err := r.shell(command + ` && printf %q "$` + name + `"`).Output()
+		value, err := r.newCommand(command + ` && printf %q "$` + name + `"`).Output()
 		if err != nil {
 			r.t.Fatalf("%s: %v", command, err)
 		}

@@ -84,8 +84,8 @@ func TestTutorialsAsWritten(t *testing.T) {
 
 func followAsWritten(t *testing.T, bin string, follow func(*pageReader)) {
 	r := &pageReader{
-		newUser: &newUser{t: t, dir: t.TempDir(), env: readerEnvironment(bin)},
-		adapt:   strings.NewReplacer(sourceFlag(t)...),
+		userShell: &userShell{t: t, dir: t.TempDir(), env: readerEnvironment(bin)},
+		adapt:     strings.NewReplacer(sourceFlag(t)...),
 	}
 	defer func() { t.Log("\n", &r.transcript) }()
 	follow(r)

@@ -31,7 +31,7 @@ var writeAudit = flag.Bool("audit.write", false, "correct the sizes of the files
 func TestAuditPageNamesFilesAndTests(t *testing.T) {
 	t.Parallel()
 	page := repo.ReadFile(t, auditPage)
-	tests := named.FindAllStringSubmatch(page, -1)
+	tests := testReference.FindAllStringSubmatch(page, -1)
 	if files := auditedFile.FindAllString(page, -1); len(files) < 30 || len(tests) < 20 {
 		t.Fatalf("the audit page names %d files and %d tests, want at least 30 and 20", len(files), len(tests))
 	}
@@ -48,9 +48,9 @@ func TestAuditPageNamesFilesAndTests(t *testing.T) {
 	corrected := auditedFile.ReplaceAllStringFunc(page, func(text string) string {
 		m := auditedFile.FindStringSubmatch(text)
 		lines := strings.Count(repo.ReadFile(t, m[1]), "\n")
-		said, _ := strconv.Atoi(m[2]) // a missing size is 0
-		if !*writeAudit && 5*max(said-lines, lines-said) > lines {
-			t.Errorf("%s has %d lines, not %d: run go test -run TestAuditPage ./integration/repository -audit.write", m[1], lines, said)
+		documented, _ := strconv.Atoi(m[2]) // a missing size is 0
+		if !*writeAudit && 5*max(documented-lines, lines-documented) > lines {
+			t.Errorf("%s has %d lines, not %d: run go test -run TestAuditPage ./integration/repository -audit.write", m[1], lines, documented)
 		}
 		return fmt.Sprintf("`%s` (%d)", m[1], lines)
 	})

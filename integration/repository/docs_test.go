@@ -18,7 +18,7 @@ import (
 )
 
 // testReference matches a test as the tables of attacks name it: `package.Test`.
-var named = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
+var testReference = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
 
 // attackIndexRow matches a row of docs/audit/attacks.md, and captures the design document that it links to.
 var attackIndexRow = regexp.MustCompile(`(?m)^\|.*\(\.\./\.\./([\w/]+/DESIGN\.md)`)
@@ -57,14 +57,14 @@ func checkNamedTests(t *testing.T, name string, atLeast int) int {
 		}
 		return slices.Contains(tests[dir], test)
 	}
-	corrected := named.ReplaceAllStringFunc(page, func(text string) string {
+	corrected := testReference.ReplaceAllStringFunc(page, func(text string) string {
 		found++
-		m := named.FindStringSubmatch(text)
+		m := testReference.FindStringSubmatch(text)
 		if has(m[1], m[2]) {
 			return text
 		}
 		var now []string
-		for _, dir := range packages(t) {
+		for _, dir := range listTestDirs(t) {
 			if has(dir, m[2]) {
 				now = append(now, dir)
 			}
@@ -90,7 +90,7 @@ func checkNamedTests(t *testing.T, name string, atLeast int) int {
 }
 
 // listTestDirs returns the repository's directories that have tests.
-func packages(t *testing.T) (dirs []string) {
+func listTestDirs(t *testing.T) (dirs []string) {
 	t.Helper()
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && d.Name() == "node_modules" {

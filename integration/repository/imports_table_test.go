@@ -48,7 +48,7 @@ var groups = []string{
 
 // groupRule returns the rule for a package of subcommands. It may import the libraries, the simulators, the helpers of the command line,
 // and the packages in others.
-func group(others ...string) rule {
+func groupRule(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
@@ -433,72 +433,72 @@ var importTable = map[string]rule{
 		"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file",
 	}},
 	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
-	"cmd/claviger/internal/collateral": group(),
-	"cmd/claviger/internal/firmware":   group("cmd/claviger/internal/gcefirmware"),
-	"cmd/claviger/internal/quote":      group("cmd/claviger/internal/collateral"),
+	"cmd/claviger/internal/collateral": groupRule(),
+	"cmd/claviger/internal/firmware":   groupRule("cmd/claviger/internal/gcefirmware"),
+	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/collateral"),
 
-	"cmd/claviger/internal/clusterspec": group(
+	"cmd/claviger/internal/clusterspec": groupRule(
 		"cmd/claviger/internal/firmware", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/manage",
 		"cmd/internal/manageapi", "cmd/internal/timeservers",
 	),
-	"cmd/claviger/internal/snapshot": group(
+	"cmd/claviger/internal/snapshot": groupRule(
 		"cmd/claviger/internal/clusterspec", "cmd/internal/clearshare", "cmd/internal/manageapi",
 	),
-	"cmd/claviger/internal/operate": group(
+	"cmd/claviger/internal/operate": groupRule(
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec",
 		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/snapshot", "cmd/internal/manageapi",
 		"cmd/internal/timeservers",
 	),
 
-	"cmd/claviger/internal/clusterstatus": group("cmd/claviger/internal/collateral"),
+	"cmd/claviger/internal/clusterstatus": groupRule("cmd/claviger/internal/collateral"),
 
-	"cmd/claviger/internal/cluster": group(
+	"cmd/claviger/internal/cluster": groupRule(
 		"cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 		"cmd/claviger/internal/snapshot", "cmd/internal/clearshare", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
-	"cmd/claviger/internal/admin": group(
+	"cmd/claviger/internal/admin": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/firmware", "cmd/claviger/internal/repair/plan",
 	),
-	"cmd/claviger/internal/policy": group(
+	"cmd/claviger/internal/policy": groupRule(
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 	),
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
-	"cmd/claviger/internal/repair": group(
+	"cmd/claviger/internal/repair": groupRule(
 		"cmd/claviger/internal/buildmatch",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
 		"cmd/claviger/internal/repair/plan",
 	),
-	"cmd/claviger/internal/backup": group("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
-	"cmd/claviger/internal/console": group(
+	"cmd/claviger/internal/backup": groupRule("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
+	"cmd/claviger/internal/console": groupRule(
 		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/repair/plan",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),
-	"cmd/claviger/internal/key":      group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/secret":   group("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy", "cmd/internal/container"),
-	"cmd/claviger/internal/store":    group("cmd/claviger/internal/key", "cmd/internal/fnd"),
-	"cmd/claviger/internal/attest":   group(),
-	"cmd/claviger/internal/evidence": group(),
-	"cmd/claviger/internal/here":     group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/log":      group("cmd/claviger/internal/clusterstatus"),
-	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/adminapi": group(
+	"cmd/claviger/internal/key":      groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/secret":   groupRule("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy", "cmd/internal/container"),
+	"cmd/claviger/internal/store":    groupRule("cmd/claviger/internal/key", "cmd/internal/fnd"),
+	"cmd/claviger/internal/attest":   groupRule(),
+	"cmd/claviger/internal/evidence": groupRule(),
+	"cmd/claviger/internal/here":     groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/log":      groupRule("cmd/claviger/internal/clusterstatus"),
+	"cmd/claviger/internal/audit":    groupRule("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/measure":  groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/adminapi": groupRule(
 		"cmd/claviger/internal/audit", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secret",
 	),
-	"cmd/claviger/internal/fn": group(
+	"cmd/claviger/internal/fn": groupRule(
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/loopback", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),
 	"cmd/claviger/internal/manpage":   {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/initdata":  {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/loopback":  {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/proxy":     {may: []string{"cmd/claviger/internal/loopback", "cmd/internal/cli", "enclave/functions/client"}},
-	"cmd/claviger/internal/guestlogs": group("cmd/internal/container", "cmd/internal/container/logapi"),
-	"cmd/claviger/internal/guestimage": group(
+	"cmd/claviger/internal/guestlogs": groupRule("cmd/internal/container", "cmd/internal/container/logapi"),
+	"cmd/claviger/internal/guestimage": groupRule(
 		"cmd/claviger/internal/cluster",
 		"cmd/claviger/internal/guestlogs",
 		"cmd/claviger/internal/compose", "cmd/claviger/internal/secretscan", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
@@ -513,13 +513,13 @@ var importTable = map[string]rule{
 	"cmd/internal/container/logserver":     {may: []string{"cmd/internal/container", "cmd/internal/container/logapi", "kds/govern"}},
 	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/container"}},
 	"deploy":                               {},
-	"cmd/claviger/internal/dev": group(
+	"cmd/claviger/internal/dev": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
 		"cmd/internal/simsite",
 	),
-	"cmd/claviger/internal/app":      group("cmd/claviger/internal/policy", "cmd/claviger/internal/dev"),
-	"cmd/claviger/internal/guest":    group("cmd/internal/guest"),
+	"cmd/claviger/internal/app":      groupRule("cmd/claviger/internal/policy", "cmd/claviger/internal/dev"),
+	"cmd/claviger/internal/guest":    groupRule("cmd/internal/guest"),
 	"cmd/clavigerd":                  {may: append([]string{"*"}, shared...)},
 	"cmd/claviger-fn":                {may: append([]string{"*"}, shared...)},
 	"cmd/internal/manage/managetest": {may: []string{"cmd/internal/manageapi"}},

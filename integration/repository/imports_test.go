@@ -15,7 +15,7 @@ import (
 )
 
 // findViolations checks packages against the rules, and returns a sorted list with one message for each violation.
-func check(rules map[string]rule, sources []repo.Package) []string {
+func findViolations(rules map[string]rule, sources []repo.Package) []string {
 	var broken []string
 	for _, src := range sources {
 		r, known := rules[src.Path]
@@ -24,13 +24,13 @@ func check(rules map[string]rule, sources []repo.Package) []string {
 			continue
 		}
 		for _, imp := range src.Imports {
-			if why := r.refuses(imp); why != "" {
+			if why := r.checkImport(imp); why != "" {
 				broken = append(broken, fmt.Sprintf("%s imports %s: %s", src.Path, imp, why))
 			}
 		}
 		if r.pure {
 			for _, at := range src.ClockReads {
-				broken = append(broken, fmt.Sprintf("%s reads the clock at %s: a pure package is handed instants", src.Path, at))
+				broken = append(broken, fmt.Sprintf("%s reads the clock at %s: a pure package gets the time from its caller", src.Path, at))
 			}
 		}
 	}
@@ -39,7 +39,7 @@ func check(rules map[string]rule, sources []repo.Package) []string {
 }
 
 // checkImport returns the reason why the package may not import imp, or "" if it may.
-func (r rule) refuses(imp string) string {
+func (r rule) checkImport(imp string) string {
 	if r.pure {
 		switch {
 		case imp == "crypto/rand" && !r.random, imp == "math/rand", imp == "math/rand/v2":
@@ -69,11 +69,11 @@ func (r rule) refuses(imp string) string {
 	case slices.Contains(r.may, own), slices.Contains(r.may, "*") && !strings.HasPrefix(own, "integration") && !strings.HasPrefix(own, "cmd/"):
 		return ""
 	}
-	return "the import table has no such arrow"
+	return "not allowed by the import table"
 }
 
 // findImpureImports finds entries of the table itself that would let a pure package import an impure one.
-func impureArrows(rules map[string]rule) []string {
+func findImpureImports(rules map[string]rule) []string {
 	var broken []string
 	for from, r := range rules {
 		for _, to := range r.may {
@@ -96,8 +96,8 @@ func TestImportTable(t *testing.T) {
 	if len(sources) < 20 {
 		t.Fatalf("found %d packages in the module, want at least 20", len(sources))
 	}
-	for _, sentence := range append(check(importTable, sources), impureArrows(importTable)...) {
-		t.Error(sentence)
+	for _, violation := range append(findViolations(importTable, sources), findImpureImports(importTable)...) {
+		t.Error(violation)
 	}
 	t.Logf("%d packages checked against the import table", len(sources))
 }
@@ -125,7 +125,7 @@ func TestProductionLinksNoSimulator(t *testing.T) {
 				for _, found := range linkedSimulators(deps) {
 					t.Errorf("%s links %s", binary, found)
 				}
-				for _, found := range linkedMappers(deps) {
+				for _, found := range linkedMappedDatabases(deps) {
 					t.Errorf("%s links %s: a memory-mapped database is unsafe in an enclave", binary, found)
 				}
 			})
@@ -135,7 +135,7 @@ func TestProductionLinksNoSimulator(t *testing.T) {
 
 // linkedMappedDatabases returns the dependencies that map a database file into memory and follow pointers in it. The host controls an
 // enclave's files, so by changing an offset it could make the enclave read or write any address.
-func linkedMappers(deps []string) []string {
+func linkedMappedDatabases(deps []string) []string {
 	var found []string
 	for _, dep := range deps {
 		for _, banned := range []string{"go.etcd.io/bbolt", "github.com/boltdb/bolt", "github.com/hashicorp/raft-boltdb", repo.Module + "/raftstore/archive/bolt"} {
@@ -167,21 +167,21 @@ func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 		src  repo.Package
 		want string // a part of the only message; "" if the package follows its rule
 	}{
-		{"allowed arrow", repo.Package{Path: "policy", Imports: []string{own("attest"), "strings", "time"}}, ""},
-		{"ground floor", repo.Package{Path: "attest/tcb", Imports: []string{own("internal/textfile")}}, ""},
-		{"pure with files of the ground floor", repo.Package{Path: "policy", Imports: []string{own("internal/durable")}}, "no I/O"},
+		{"allowed import", repo.Package{Path: "policy", Imports: []string{own("attest"), "strings", "time"}}, ""},
+		{"package in ground", repo.Package{Path: "attest/tcb", Imports: []string{own("internal/textfile")}}, ""},
+		{"pure with an impure package in ground", repo.Package{Path: "policy", Imports: []string{own("internal/durable")}}, "no I/O"},
 		{"foreign module", repo.Package{Path: "kds/api", Imports: []string{"github.com/fxamacker/cbor/v2"}}, ""},
 		{"unknown package", repo.Package{Path: "attest/extra"}, "not in the import table"},
 		{"unknown nested package", repo.Package{Path: "attest/internal/x"}, "not in the import table"},
-		{"arrow against the house", repo.Package{Path: "attest", Imports: []string{own("policy")}}, "no such arrow"},
-		{"codec imports the core", repo.Package{Path: "attest/sgx", Imports: []string{own("attest")}}, "no such arrow"},
-		{"core imports a command", repo.Package{Path: "kds", Imports: []string{own("cmd/claviger")}}, "no such arrow"},
-		{"prefix is not a match", repo.Package{Path: "policy", Imports: []string{own("attestation")}}, "no such arrow"},
+		{"lower layer imports a higher one", repo.Package{Path: "attest", Imports: []string{own("policy")}}, "not allowed by"},
+		{"codec imports the core", repo.Package{Path: "attest/sgx", Imports: []string{own("attest")}}, "not allowed by"},
+		{"core imports a command", repo.Package{Path: "kds", Imports: []string{own("cmd/claviger")}}, "not allowed by"},
+		{"prefix is not a match", repo.Package{Path: "policy", Imports: []string{own("attestation")}}, "not allowed by"},
 		{"simulator in a daemon", repo.Package{Path: "cmd/clavigerd", Imports: []string{own("enclave/sim")}}, "simulators stay out"},
 		{"simulated PKI in a node", repo.Package{Path: "kds/node", Imports: []string{own("attest/simpki")}}, "simulators stay out"},
 		{"simulator in its daemon", repo.Package{Path: "cmd/internal/simnode", Imports: []string{own("enclave/sim"), own("kds/node")}}, ""},
-		{"command in a library", repo.Package{Path: "kds/node", Imports: []string{own("cmd/internal/config")}}, "no such arrow"},
-		{"tests are not a library", repo.Package{Path: "kds/node", Imports: []string{own("integration")}}, "no such arrow"},
+		{"command in a library", repo.Package{Path: "kds/node", Imports: []string{own("cmd/internal/config")}}, "not allowed by"},
+		{"tests are not a library", repo.Package{Path: "kds/node", Imports: []string{own("integration")}}, "not allowed by"},
 		{"pure with http", repo.Package{Path: "policy", Imports: []string{"net/http"}}, "no I/O"},
 		{"pure with os", repo.Package{Path: "attest/pck", Imports: []string{"os"}}, "no I/O"},
 		{"pure with exec", repo.Package{Path: "attest/pck", Imports: []string{"os/exec"}}, "no I/O"},
@@ -194,7 +194,7 @@ func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			got := check(importTable, []repo.Package{tc.src})
+			got := findViolations(importTable, []repo.Package{tc.src})
 			switch {
 			case tc.want == "" && len(got) != 0:
 				t.Errorf("got the violations %q, want none", got)
@@ -208,7 +208,7 @@ func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 func TestPurePackageCannotReachAnImpureOne(t *testing.T) {
 	t.Parallel()
 	rules := map[string]rule{"a": {pure: true, may: []string{"b", "c"}}, "b": {pure: true}, "c": {}}
-	if got := impureArrows(rules); len(got) != 1 || !strings.Contains(got[0], "may import c") {
+	if got := findImpureImports(rules); len(got) != 1 || !strings.Contains(got[0], "may import c") {
 		t.Errorf("got %q, want one violation for the import of c by a", got)
 	}
 }
@@ -221,9 +221,9 @@ func TestLinkedSimulators(t *testing.T) {
 	}
 }
 
-func TestLinkedMappers(t *testing.T) {
+func TestLinkedMappedDatabases(t *testing.T) {
 	t.Parallel()
-	got := linkedMappers([]string{"os", "github.com/hashicorp/raft", "go.etcd.io/bbolt/internal/common", "github.com/hashicorp/raft-boltdb/v2",
+	got := linkedMappedDatabases([]string{"os", "github.com/hashicorp/raft", "go.etcd.io/bbolt/internal/common", "github.com/hashicorp/raft-boltdb/v2",
 		repo.Module + "/raftstore/archive/bolt", repo.Module + "/raftstore/archive/file", "go.etcd.io/bboltish"})
 	want := []string{"go.etcd.io/bbolt/internal/common", "github.com/hashicorp/raft-boltdb/v2", repo.Module + "/raftstore/archive/bolt"}
 	if !slices.Equal(got, want) {

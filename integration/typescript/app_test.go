@@ -61,17 +61,17 @@ func TestTypeScriptClientApps(t *testing.T) {
 			enclave.SNP:      {"measurement": hex.EncodeToString(launch[:]), "kernelHashes": true},
 			enclave.AzureSNP: {"measurement": hex.EncodeToString(launch[:]), "pcrs": pcrs}, enclave.AzureTDX: {"mrtd": hex.EncodeToString(launch[:]), "pcrs": pcrs},
 		}[kind])
-		app.Handle("/app/enclave/"+string(kind)+"/", shop(t, world, other, mail.X25519, mailbox.Limits{}))
+		app.Handle("/app/enclave/"+string(kind)+"/", startShop(t, world, other, mail.X25519, mailbox.Limits{}))
 	}
 	input, err := json.Marshal(map[string]any{"vectors": json.RawMessage(vectors), "policy": map[string]any{"code": codes, "simulatedRoot": hex.EncodeToString(root[:])}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	app.Handle("/app/enclave/", shop(t, world, image, mail.X25519, mailbox.Limits{}))
-	app.Handle("/app/enclave/p256/", shop(t, world, image, mail.P256, mailbox.Limits{}))
-	app.Handle("/app/enclave/small/", shop(t, world, image, mail.X25519, mailbox.Limits{Remembered: 4}))
-	app.Handle("/app/enclave/few/", shop(t, world, image, mail.X25519, mailbox.Limits{Posts: 5}))
-	app.Handle("/app/enclave/rotating/", rotatingShop(t, world, image))
+	app.Handle("/app/enclave/", startShop(t, world, image, mail.X25519, mailbox.Limits{}))
+	app.Handle("/app/enclave/p256/", startShop(t, world, image, mail.P256, mailbox.Limits{}))
+	app.Handle("/app/enclave/small/", startShop(t, world, image, mail.X25519, mailbox.Limits{Remembered: 4}))
+	app.Handle("/app/enclave/few/", startShop(t, world, image, mail.X25519, mailbox.Limits{Posts: 5}))
+	app.Handle("/app/enclave/rotating/", startRotatingShop(t, world, image))
 	app.HandleFunc("/app/clock", func(w http.ResponseWriter, r *http.Request) {
 		if n, err := strconv.Atoi(r.URL.Query().Get("days")); err == nil {
 			days.Add(int64(n))
@@ -92,7 +92,7 @@ func TestTypeScriptClientApps(t *testing.T) {
 
 // startRotatingShop returns an app whose mail key can change. A request to .../rotate adds a key, and one to .../retire drops all but the
 // newest. The topic "add" responds with everything that the sender has sent so far.
-func rotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler {
+func startRotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -149,7 +149,7 @@ func rotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler 
 
 // startShop launches an app in a simulated enclave, and returns its web host. The topic "echo" returns the message, "deny" refuses it,
 // "count" counts the sender's messages, and "later" responds asynchronously.
-func shop(t *testing.T, world *sim.World, image sim.Image, suite mail.Suite, limits mailbox.Limits) http.Handler {
+func startShop(t *testing.T, world *sim.World, image sim.Image, suite mail.Suite, limits mailbox.Limits) http.Handler {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()

@@ -45,16 +45,16 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 	codes := map[string]any{}
 	constraints := map[string]string{}
 	for name, code := range awsCodes() {
-		codes[name], constraints[name] = code.forClient(), code.constraint()
+		codes[name], constraints[name] = code.forClient(), code.asConstraint()
 	}
-	build := shopOn(enclave.SGX).MREnclave()
+	build := shopImage(enclave.SGX).MREnclave()
 	codes["sgx"] = map[string]string{"mrenclave": hex.EncodeToString(build[:])}
 	constraints["sgx"] = fmt.Sprintf("C:%x", build)
 	verdicts := []map[string]string{}
 	counts := map[string]int{}
 	for document, raw := range documents {
 		for code, text := range constraints {
-			want := judgeByConstraint(v, raw, text)
+			want := verdictOfConstraint(v, raw, text)
 			verdicts = append(verdicts, map[string]string{"document": document, "code": code, "want": want})
 			counts[want]++
 		}
@@ -69,7 +69,7 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 	}
 	site := http.NewServeMux()
 	for _, kind := range []enclave.Kind{enclave.Nitro, enclave.NitroTPM} {
-		site.Handle("/app/"+string(kind)+"/", shop(t, world, shopOn(kind), mail.X25519, mailbox.Limits{}))
+		site.Handle("/app/"+string(kind)+"/", startShop(t, world, shopImage(kind), mail.X25519, mailbox.Limits{}))
 	}
 	site.HandleFunc("/app/clock", func(w http.ResponseWriter, r *http.Request) {
 		n, _ := strconv.Atoi(r.URL.Query().Get("minutes"))
@@ -91,7 +91,7 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 
 // verdictOfConstraint verifies a document in Go, and returns "accepted" or the error code that the client must give. For an unexpected
 // error it returns the message.
-func judgeByConstraint(v *attest.Verifier, document []byte, constraint string) string {
+func verdictOfConstraint(v *attest.Verifier, document []byte, constraint string) string {
 	c, err := policy.ParseConstraint(constraint)
 	if err != nil {
 		return "policy"
@@ -111,7 +111,7 @@ func judgeByConstraint(v *attest.Verifier, document []byte, constraint string) s
 	return err.Error()
 }
 
-func shopOn(kind enclave.Kind) sim.Image {
+func shopImage(kind enclave.Kind) sim.Image {
 	image := sim.App("shop")
 	image.Kind = kind
 	return image
@@ -139,21 +139,21 @@ func awsAttestations(t *testing.T, world *sim.World) map[string]json.RawMessage 
 		must(err)
 	}
 	for _, kind := range []enclave.Kind{enclave.SGX, enclave.AzureSNP, enclave.Nitro, enclave.NitroTPM} {
-		add(string(kind), shopOn(kind), nil)
+		add(string(kind), shopImage(kind), nil)
 	}
 	for _, kind := range []enclave.Kind{enclave.Nitro, enclave.NitroTPM} {
 		for _, size := range []int{0, 63, 65} {
-			add(fmt.Sprintf("%s with %d bytes", kind, size), shopOn(kind), func(d *simpki.NitroDocument) { d.UserData = append(bytes.Clone(d.UserData), 0)[:size] })
+			add(fmt.Sprintf("%s with %d bytes", kind, size), shopImage(kind), func(d *simpki.NitroDocument) { d.UserData = append(bytes.Clone(d.UserData), 0)[:size] })
 		}
-		add(string(kind)+" with the registers of the other kind", shopOn(kind), func(d *simpki.NitroDocument) { d.TPM = !d.TPM })
+		add(string(kind)+" with the registers of the other kind", shopImage(kind), func(d *simpki.NitroDocument) { d.TPM = !d.TPM })
 	}
-	debug := shopOn(enclave.Nitro)
+	debug := shopImage(enclave.Nitro)
 	debug.Debug = true
-	updated := shopOn(enclave.NitroTPM)
+	updated := shopImage(enclave.NitroTPM)
 	updated.Firmware = 2
 	add("nitro in debug mode", debug, nil)
 	add("nitro-tpm on new firmware", updated, nil)
-	add("nitro without PCR3", shopOn(enclave.Nitro), func(d *simpki.NitroDocument) { delete(d.PCRs, 3) })
+	add("nitro without PCR3", shopImage(enclave.Nitro), func(d *simpki.NitroDocument) { delete(d.PCRs, 3) })
 	return all
 }
 
@@ -167,7 +167,7 @@ func (c awsCode) forClient() any {
 	return map[string]any{map[enclave.Kind]string{enclave.Nitro: "nitro", enclave.NitroTPM: "nitroTPM"}[c.kind]: c.pcrs}
 }
 
-func (c awsCode) constraint() string {
+func (c awsCode) asConstraint() string {
 	name, first := "NITRO", 0
 	if c.kind == enclave.NitroTPM {
 		name, first = "NITROTPM", 4
@@ -190,7 +190,7 @@ func awsCodes() map[string]awsCode {
 	for kind, numbers := range map[enclave.Kind][]int{enclave.Nitro: attest.NitroPCRs(), enclave.NitroTPM: attest.NitroTPMPCRs()} {
 		right := map[int]string{}
 		for _, n := range numbers {
-			right[n] = fmt.Sprintf("%x", shopOn(kind).NitroPCR(n))
+			right[n] = fmt.Sprintf("%x", shopImage(kind).NitroPCR(n))
 		}
 		add := func(name string, changes map[int]string) {
 			pcrs := maps.Clone(right)
@@ -200,7 +200,7 @@ func awsCodes() map[string]awsCode {
 		}
 		add("", nil)
 		for n := range 13 {
-			own := fmt.Sprintf("%x", shopOn(kind).NitroPCR(n))
+			own := fmt.Sprintf("%x", shopImage(kind).NitroPCR(n))
 			for what, value := range map[string]string{"its own": own, "no": "", "another": strings.Repeat("ab", 48), "a zero": zeros, "a short": own[:64]} {
 				if value != right[n] {
 					add(fmt.Sprintf(" with %s PCR%d", what, n), map[int]string{n: value})

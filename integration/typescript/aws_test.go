@@ -43,30 +43,30 @@ func TestTypeScriptClientAWSVectors(t *testing.T) {
 		}
 		return raw
 	}
-	q := new(questions)
+	q := new(evidenceCases)
 	for _, c := range vectortest.Platforms(t, "nitro", "nitrotpm") {
 		document, root, at := read(c.Files["document"]), read(c.Files["root"]), time.Unix(c.Time, 0)
 		if bytes.Equal(root, nitro.AWSRoot().Raw) {
-			_, _ = q.ask(genuine, c.ID, document, nil, at)
+			_, _ = q.verifyAndAdd(genuine, c.ID, document, nil, at)
 		} else {
-			q.askBelowAWSRoot(t, c.ID, root, document, at)
+			q.addUnderAWSRoot(t, c.ID, root, document, at)
 		}
-		q.last().Valid, q.last().Demand = c.Expect.Valid, c.Demand
+		q.lastCase().Valid, q.lastCase().Demand = c.Expect.Valid, c.Demand
 	}
-	if len(q.Questions) < 46 {
-		t.Fatalf("found %d AWS vectors, want at least 46", len(q.Questions))
+	if len(q.Cases) < 46 {
+		t.Fatalf("found %d AWS vectors, want at least 46", len(q.Cases))
 	}
 	instance := read(filepath.Join(vectortest.Dir(t), "platforms/nitro/8d02c24a9752e925.cbor"))
-	if claims, err := q.ask(genuine, "the genuine document of NitroTPM", instance, nil, time.Unix(1774478165, 0)); err != nil || claims.TEE != attest.NitroTPM {
+	if claims, err := q.verifyAndAdd(genuine, "the genuine document of NitroTPM", instance, nil, time.Unix(1774478165, 0)); err != nil || claims.TEE != attest.NitroTPM {
 		t.Errorf("verify the genuine NitroTPM document: error %v, want claims of that TEE", err)
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
-func (q *questions) last() *question { return &q.Questions[len(q.Questions)-1] }
+func (q *evidenceCases) lastCase() *evidenceCase { return &q.Cases[len(q.Cases)-1] }
 
 // addUnderAWSRoot adds a document that is verified under the given root in place of AWS's. Package nitro gives the expected verdict.
-func (q *questions) askBelowAWSRoot(t *testing.T, name string, root, document []byte, at time.Time) {
+func (q *evidenceCases) addUnderAWSRoot(t *testing.T, name string, root, document []byte, at time.Time) {
 	t.Helper()
 	certificate, err := x509.ParseCertificate(root)
 	if err != nil {
@@ -80,23 +80,23 @@ func (q *questions) askBelowAWSRoot(t *testing.T, name string, root, document []
 		}
 	}
 	intel := attest.IntelRoot().ID()
-	q.Questions = append(q.Questions, question{
-		Name: name, Quote: q.content(document), At: at.UnixMilli(), Root: hex.EncodeToString(intel[:]), AWSRoot: certificate.RawSubjectPublicKeyInfo,
+	q.Cases = append(q.Cases, evidenceCase{
+		Name: name, Quote: q.addContent(document), At: at.UnixMilli(), Root: hex.EncodeToString(intel[:]), AWSRoot: certificate.RawSubjectPublicKeyInfo,
 		Accepted: err == nil, Code: refusalCode(err),
 	})
 }
 
 // nitroFault is one change to a simulated Nitro attestation document. The zero value changes nothing.
 type nitroFault struct {
-	says     string // a part of the client's refusal; empty if the document is good
-	before   func(d *simpki.NitroDocument)
-	finished func(raw []byte) []byte
-	later    time.Duration // from the document's time to its verification
+	wantError     string // a part of the client's refusal; empty if the document is good
+	beforeSigning func(d *simpki.NitroDocument)
+	afterSigning  func(raw []byte) []byte
+	verifyAfter   time.Duration // from the document's time to its verification
 }
 
 // withField sets a field of the payload before it is signed. Nil removes the field.
-func withField(name string, value any, says string) nitroFault {
-	return nitroFault{says: says, before: func(d *simpki.NitroDocument) {
+func withField(name string, value any, wantError string) nitroFault {
+	return nitroFault{wantError: wantError, beforeSigning: func(d *simpki.NitroDocument) {
 		name := name
 		if name == "pcrs" && d.TPM {
 			name = "nitrotpm_pcrs"
@@ -111,8 +111,8 @@ func withField(name string, value any, says string) nitroFault {
 	}}
 }
 
-func editFields(says string, edit func([]simpki.NitroField) []simpki.NitroField) nitroFault {
-	return nitroFault{says: says, before: func(d *simpki.NitroDocument) { d.EditFields = edit }}
+func editFields(wantError string, edit func([]simpki.NitroField) []simpki.NitroField) nitroFault {
+	return nitroFault{wantError: wantError, beforeSigning: func(d *simpki.NitroDocument) { d.EditFields = edit }}
 }
 
 func rawCBOR(digits string) cbor.RawMessage {
@@ -126,53 +126,53 @@ const payloadAt, signatureItem = 7, 2 + 96
 // nitroEncodingFaults returns changes to the CBOR and COSE encoding of a signed document. In this and the following tables, a case with an
 // empty error text must be accepted.
 func nitroEncodingFaults() map[string]nitroFault {
-	finished := func(says string, change func(raw []byte) []byte) nitroFault {
-		return nitroFault{says: says, finished: change}
+	afterSigning := func(wantError string, change func(raw []byte) []byte) nitroFault {
+		return nitroFault{wantError: wantError, afterSigning: change}
 	}
-	splice := func(says string, from, to int, digits string) nitroFault {
-		return finished(says, func(raw []byte) []byte { return slices.Replace(raw, from, to, rawCBOR(digits)...) })
+	splice := func(wantError string, from, to int, digits string) nitroFault {
+		return afterSigning(wantError, func(raw []byte) []byte { return slices.Replace(raw, from, to, rawCBOR(digits)...) })
 	}
-	payload := func(says string, change func(payload []byte) []byte) nitroFault {
-		return finished(says, func(raw []byte) []byte {
+	payload := func(wantError string, change func(payload []byte) []byte) nitroFault {
+		return afterSigning(wantError, func(raw []byte) []byte {
 			p := change(bytes.Clone(raw[payloadAt+3 : len(raw)-signatureItem]))
 			return slices.Concat(raw[:payloadAt+1], []byte{byte(len(p) >> 8), byte(len(p))}, p, raw[len(raw)-signatureItem:])
 		})
 	}
-	digest := func(says, digits string) nitroFault {
-		return payload(says, func(p []byte) []byte { return bytes.Replace(p, []byte("\x66SHA384"), rawCBOR(digits), 1) })
+	digest := func(wantError, digits string) nitroFault {
+		return payload(wantError, func(p []byte) []byte { return bytes.Replace(p, []byte("\x66SHA384"), rawCBOR(digits), 1) })
 	}
 	return map[string]nitroFault{
-		"nothing":                        {},
+		"unchanged":                      {},
 		"COSE's tag":                     splice("", 0, 0, "d2"),
 		"an empty map without a length":  splice("", 6, 7, "bfff"),
 		"a long form of a length":        splice("", 1, 2, "5804"),
-		"an array without a length":      finished("", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0xff) }),
-		"a fifth member":                 finished("not a COSE_Sign1", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0, 0xff) }),
+		"an array without a length":      afterSigning("", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0xff) }),
+		"a fifth member":                 afterSigning("not a COSE_Sign1", func(raw []byte) []byte { raw[0] = 0x9f; return append(raw, 0, 0xff) }),
 		"a header in chunks":             splice("", 1, 6, "5f42a101423822ff"),
 		"a chunk of text":                splice("unknown type", 1, 6, "5f6161ff"),
-		"a cut signature":                finished("truncated", func(raw []byte) []byte { return raw[:len(raw)-1] }),
-		"the first byte alone":           finished("truncated", func(raw []byte) []byte { return raw[:1] }),
+		"a cut signature":                afterSigning("truncated", func(raw []byte) []byte { return raw[:len(raw)-1] }),
+		"the first byte alone":           afterSigning("truncated", func(raw []byte) []byte { return raw[:1] }),
 		"a length of 2^64-1":             splice("truncated", payloadAt, payloadAt+3, "5bffffffffffffffff"),
-		"a byte after the end":           finished("trailing bytes", func(raw []byte) []byte { return append(raw, 0) }),
-		"too many bytes":                 finished("too large", func(raw []byte) []byte { return append(raw, make([]byte, nitro.MaxDocument)...) }),
+		"a byte after the end":           afterSigning("trailing bytes", func(raw []byte) []byte { return append(raw, 0) }),
+		"too many bytes":                 afterSigning("too large", func(raw []byte) []byte { return append(raw, make([]byte, nitro.MaxDocument)...) }),
 		"a deep header":                  splice("too deeply", 6, 7, strings.Repeat("81", 5000)+"00"),
 		"ES256":                          splice("ES384", 1, 6, "43a10126"),
 		"an unprotected header":          splice("unprotected header", 6, 7, "a10400"),
 		"a tag inside":                   splice("unknown type", payloadAt, payloadAt, "d818"),
-		"a short signature":              finished("96 bytes", func(raw []byte) []byte { raw[len(raw)-signatureItem+1]--; return raw[:len(raw)-1] }),
-		"a changed signature":            finished("does not verify", func(raw []byte) []byte { raw[len(raw)-1]++; return raw }),
-		"a zero signature":               finished("does not verify", func(raw []byte) []byte { clear(raw[len(raw)-96:]); return raw }),
+		"a short signature":              afterSigning("96 bytes", func(raw []byte) []byte { raw[len(raw)-signatureItem+1]--; return raw[:len(raw)-1] }),
+		"a changed signature":            afterSigning("does not verify", func(raw []byte) []byte { raw[len(raw)-1]++; return raw }),
+		"a zero signature":               afterSigning("does not verify", func(raw []byte) []byte { clear(raw[len(raw)-96:]); return raw }),
 		"a byte after the payload's end": payload("trailing bytes", func(p []byte) []byte { return append(p, 0) }),
 		// The first case fails only at the signature, which shows that both parsers accept a text string in chunks.
-		"a text in chunks":       digest("does not verify", "7f6353484163333834ff"),
-		"a letter in two chunks": digest("UTF-8", "7f61c361a9ff"),
+		"a text in chunks":          digest("does not verify", "7f6353484163333834ff"),
+		"a character in two chunks": digest("UTF-8", "7f61c361a9ff"),
 	}
 }
 
 // nitroPayloadFaults returns changes to a document's fields. They are made before signing, so the signature is valid.
 func nitroPayloadFaults() map[string]nitroFault {
-	register := func(n int, value []byte, says string) nitroFault {
-		return nitroFault{says: says, before: func(d *simpki.NitroDocument) {
+	register := func(n int, value []byte, wantError string) nitroFault {
+		return nitroFault{wantError: wantError, beforeSigning: func(d *simpki.NitroDocument) {
 			d.PCRs[n] = value
 			if value == nil {
 				delete(d.PCRs, n)
@@ -222,8 +222,8 @@ func nitroPayloadFaults() map[string]nitroFault {
 // nitroChainFaults returns changes to the certificate chain, which has a root, CAs for the region, zone and instance, and a leaf.
 func nitroChainFaults() map[string]nitroFault {
 	const region, zone, instance, leaf = 1, 2, 3, 4
-	certificate := func(of int, says string, change func(*x509.Certificate)) nitroFault {
-		return nitroFault{says: says, before: func(d *simpki.NitroDocument) {
+	certificate := func(of int, wantError string, change func(*x509.Certificate)) nitroFault {
+		return nitroFault{wantError: wantError, beforeSigning: func(d *simpki.NitroDocument) {
 			d.EditCertificate = func(depth int, c *x509.Certificate) {
 				if depth == of {
 					change(c)
@@ -231,53 +231,53 @@ func nitroChainFaults() map[string]nitroFault {
 			}
 		}}
 	}
-	extension := func(of int, says string, critical bool, value string, id ...int) nitroFault {
-		return certificate(of, says, func(c *x509.Certificate) {
+	extension := func(of int, wantError string, critical bool, value string, id ...int) nitroFault {
+		return certificate(of, wantError, func(c *x509.Certificate) {
 			c.ExtraExtensions = []pkix.Extension{{Id: asn1.ObjectIdentifier(id), Critical: critical, Value: rawCBOR(value)}}
 		})
 	}
-	bundle := func(says string, change func([][]byte) [][]byte) nitroFault {
-		return editFields(says, func(f []simpki.NitroField) []simpki.NitroField { f[5].Value = change(f[5].Value.([][]byte)); return f })
+	bundle := func(wantError string, change func([][]byte) [][]byte) nitroFault {
+		return editFields(wantError, func(f []simpki.NitroField) []simpki.NitroField { f[5].Value = change(f[5].Value.([][]byte)); return f })
 	}
-	begins := func(in time.Duration, says string) nitroFault {
-		return certificate(leaf, says, func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(in) })
+	begins := func(in time.Duration, wantError string) nitroFault {
+		return certificate(leaf, wantError, func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(in) })
 	}
 	return map[string]nitroFault{
-		"the leaf's last instant":     {later: 3 * time.Hour},
-		"a leaf that has ended":       {later: 3*time.Hour + time.Millisecond, says: "expired at"},
-		"a leaf that begins in 3 s":   begins(3*time.Second, ""),
-		"a leaf that begins in 5 min": begins(nitro.MaxSkew, ""),
-		"a leaf that begins later":    begins(nitro.MaxSkew+time.Second, "is not valid before"),
-		"an issuer that has ended":    certificate(zone, "expired at", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
-		"an issuer that ends first":   certificate(instance, "", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(time.Minute) }),
-		"an issuer of tomorrow":       certificate(region, "is not valid before", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(24 * time.Hour) }),
-		"no authority":                certificate(zone, "may not issue", func(c *x509.Certificate) { c.IsCA, c.MaxPathLen = false, -1 }),
-		"an issuer for lists":         certificate(instance, "may not issue", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageCRLSign }),
-		"a path that is too long":     certificate(region, "may not issue", func(c *x509.Certificate) { c.MaxPathLen = 1 }),
-		"a path of any length":        certificate(region, "", func(c *x509.Certificate) { c.MaxPathLen = -1 }),
-		"an authority for a leaf":     certificate(leaf, "may not sign", func(c *x509.Certificate) { c.IsCA = true }),
-		"a leaf for key agreement":    certificate(leaf, "may not sign", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageKeyAgreement }),
-		"a leaf without limits":       certificate(leaf, "", func(c *x509.Certificate) { c.BasicConstraintsValid = false }),
-		"a leaf signed with SHA-256":  certificate(leaf, "unexpected algorithm", func(c *x509.Certificate) { c.SignatureAlgorithm = x509.ECDSAWithSHA256 }),
+		"the leaf's last instant":           {verifyAfter: 3 * time.Hour},
+		"a leaf that has expired":           {verifyAfter: 3*time.Hour + time.Millisecond, wantError: "expired at"},
+		"a leaf that begins in 3 s":         begins(3*time.Second, ""),
+		"a leaf that begins in 5 min":       begins(nitro.MaxSkew, ""),
+		"a leaf that begins later":          begins(nitro.MaxSkew+time.Second, "is not valid before"),
+		"an issuer that has expired":        certificate(zone, "expired at", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an issuer that ends first":         certificate(instance, "", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(time.Minute) }),
+		"an issuer that is not yet valid":   certificate(region, "is not valid before", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(24 * time.Hour) }),
+		"an issuer that is not a CA":        certificate(zone, "may not issue", func(c *x509.Certificate) { c.IsCA, c.MaxPathLen = false, -1 }),
+		"an issuer that may only sign CRLs": certificate(instance, "may not issue", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageCRLSign }),
+		"a path that is too long":           certificate(region, "may not issue", func(c *x509.Certificate) { c.MaxPathLen = 1 }),
+		"a path of any length":              certificate(region, "", func(c *x509.Certificate) { c.MaxPathLen = -1 }),
+		"an authority for a leaf":           certificate(leaf, "may not sign", func(c *x509.Certificate) { c.IsCA = true }),
+		"a leaf for key agreement":          certificate(leaf, "may not sign", func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageKeyAgreement }),
+		"a leaf without basic constraints":  certificate(leaf, "", func(c *x509.Certificate) { c.BasicConstraintsValid = false }),
+		"a leaf signed with SHA-256":        certificate(leaf, "unexpected algorithm", func(c *x509.Certificate) { c.SignatureAlgorithm = x509.ECDSAWithSHA256 }),
 		"critical name constraints": certificate(zone, "critical extension", func(c *x509.Certificate) {
 			c.PermittedDNSDomains, c.PermittedDNSDomainsCritical = []string{"example.org"}, true
 		}),
-		"limits that are not critical":  extension(zone, "may not issue", false, "30030101ff", 2, 5, 29, 19),
-		"an unknown extension":          extension(leaf, "", false, "0500", 1, 2, 3),
-		"an unknown critical extension": extension(leaf, "critical extension", true, "0500", 1, 2, 3),
-		"no certificate for a root":     bundle("", func(b [][]byte) [][]byte { b[0] = []byte{1}; return b }),
-		"no bundle":                     bundle("cabundle", func([][]byte) [][]byte { return [][]byte{} }),
-		"the root at the wrong end":     bundle("trusted root", func(b [][]byte) [][]byte { slices.Reverse(b); return b }),
-		"the root alone":                bundle("trusted root", func(b [][]byte) [][]byte { return b[:1] }),
-		"a missing issuer":              bundle("did not issue", func(b [][]byte) [][]byte { return slices.Delete(b, zone, zone+1) }),
-		"a forged issuer":               bundle("did not issue", func(b [][]byte) [][]byte { b[zone] = bytes.Clone(b[zone]); b[zone][len(b[zone])-1]++; return b }),
-		"a forged region":               bundle("trusted root", func(b [][]byte) [][]byte { b[region] = bytes.Clone(b[region]); b[region][len(b[region])-1]++; return b }),
+		"basic constraints that are not critical": extension(zone, "may not issue", false, "30030101ff", 2, 5, 29, 19),
+		"an unknown extension":                    extension(leaf, "", false, "0500", 1, 2, 3),
+		"an unknown critical extension":           extension(leaf, "critical extension", true, "0500", 1, 2, 3),
+		"no certificate for a root":               bundle("", func(b [][]byte) [][]byte { b[0] = []byte{1}; return b }),
+		"no bundle":                               bundle("cabundle", func([][]byte) [][]byte { return [][]byte{} }),
+		"the root at the wrong end":               bundle("trusted root", func(b [][]byte) [][]byte { slices.Reverse(b); return b }),
+		"the root alone":                          bundle("trusted root", func(b [][]byte) [][]byte { return b[:1] }),
+		"a missing issuer":                        bundle("did not issue", func(b [][]byte) [][]byte { return slices.Delete(b, zone, zone+1) }),
+		"a forged issuer":                         bundle("did not issue", func(b [][]byte) [][]byte { b[zone] = bytes.Clone(b[zone]); b[zone][len(b[zone])-1]++; return b }),
+		"a forged region":                         bundle("trusted root", func(b [][]byte) [][]byte { b[region] = bytes.Clone(b[region]); b[region][len(b[region])-1]++; return b }),
 	}
 }
 
 // nitroForger signs faulty documents under a simulated AWS root, and collects them as cases for the client.
 type nitroForger struct {
-	questions
+	evidenceCases
 	verifier *attest.Verifier
 	machine  *simpki.Platform
 }
@@ -304,15 +304,15 @@ func (f *nitroForger) makeDocument(t *testing.T, tpm bool, fault nitroFault) []b
 	for n := range 16 {
 		d.PCRs[n] = bytes.Repeat([]byte{byte(n + 1)}, 48)
 	}
-	if fault.before != nil {
-		fault.before(&d)
+	if fault.beforeSigning != nil {
+		fault.beforeSigning(&d)
 	}
 	raw, err := f.machine.QuoteNitro(d)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fault.finished != nil {
-		return fault.finished(raw)
+	if fault.afterSigning != nil {
+		return fault.afterSigning(raw)
 	}
 	return raw
 }
@@ -332,20 +332,20 @@ func TestTypeScriptClientAWSFaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tpm := range []bool{false, true} {
-		ask := func(v *attest.Verifier, name string, fault nitroFault) {
+		addCase := func(v *attest.Verifier, name string, fault nitroFault) {
 			name = fmt.Sprintf("%s, TPM %t", name, tpm)
-			if _, err := f.ask(v, name, f.makeDocument(t, tpm, fault), nil, forgedAt.Add(fault.later)); (err == nil) != (fault.says == "") {
-				t.Errorf("%s: Go's verifier returned %v, want a refusal: %t", name, err, fault.says != "")
+			if _, err := f.verifyAndAdd(v, name, f.makeDocument(t, tpm, fault), nil, forgedAt.Add(fault.verifyAfter)); (err == nil) != (fault.wantError == "") {
+				t.Errorf("%s: Go's verifier returned %v, want a refusal: %t", name, err, fault.wantError != "")
 			}
-			f.last().Says = fault.says
+			f.lastCase().WantMessage = fault.wantError
 		}
 		for name, fault := range faults {
-			ask(f.verifier, name, fault)
+			addCase(f.verifier, name, fault)
 		}
-		ask(newNitroForger(t, 13).verifier, "another simulator's root", nitroFault{says: "not under the trusted root"})
-		ask(genuine, "AWS's root", nitroFault{says: "not under the trusted root of AWS"})
+		addCase(newNitroForger(t, 13).verifier, "another simulator's root", nitroFault{wantError: "not under the trusted root"})
+		addCase(genuine, "AWS's root", nitroFault{wantError: "not under the trusted root of AWS"})
 	}
-	f.compare(t)
+	f.compareWithClient(t)
 }
 
 // TestTypeScriptClientAWSMutations checks that the client agrees with Go on random changes from a fixed seed. Two thirds change the bytes
@@ -364,15 +364,15 @@ func TestTypeScriptClientAWSMutations(t *testing.T) {
 		if i%3 == 0 {
 			raw = f.makeDocument(t, i%2 == 1, withField(names[random.IntN(len(names))], randomItem(random, 4), ""))
 		}
-		_, _ = f.ask(f.verifier, fmt.Sprint("mutation ", i), raw, nil, forgedAt)
-		stages[f.last().Stage]++
+		_, _ = f.verifyAndAdd(f.verifier, fmt.Sprint("mutation ", i), raw, nil, forgedAt)
+		stages[f.lastCase().Stage]++
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "signature"} {
 		if stages[stage] < 20 {
 			t.Errorf("want at least 20 cases that end at stage %q, got %v", stage, stages)
 		}
 	}
-	f.compare(t)
+	f.compareWithClient(t)
 }
 
 // mutateBytes returns a copy with one change. Half of the changes hit the first bytes, which have most of the structure.

@@ -20,18 +20,18 @@ import (
 
 // evidenceCase is one input for the client's verifier, with the verdict of the Go code. The fields from Claims to WantMessage are that
 // verdict.
-type question struct {
-	Name       string         `json:"name"`
-	Quote      int            `json:"quote"` // an index into Contents, like the values of Collateral and Roots
-	Collateral map[string]int `json:"collateral,omitempty"`
-	At         int64          `json:"at"` // in milliseconds
-	Root       string         `json:"root"`
-	Roots      map[string]int `json:"roots,omitempty"` // the moduli of keys to trust instead of AMD's roots, by product
-	Claims     *attest.Claims `json:"claims,omitempty"`
-	Accepted   bool           `json:"accepted,omitempty"` // Go accepts the evidence, but there are no claims to compare
-	Stage      attest.Stage   `json:"stage,omitempty"`
-	Code       string         `json:"code,omitempty"`
-	Says       string         `json:"says,omitempty"` // a part of the client's error message
+type evidenceCase struct {
+	Name        string         `json:"name"`
+	Quote       int            `json:"quote"` // an index into Contents, like the values of Collateral and Roots
+	Collateral  map[string]int `json:"collateral,omitempty"`
+	At          int64          `json:"at"` // in milliseconds
+	Root        string         `json:"root"`
+	Roots       map[string]int `json:"roots,omitempty"` // the moduli of keys to trust instead of AMD's roots, by product
+	Claims      *attest.Claims `json:"claims,omitempty"`
+	Accepted    bool           `json:"accepted,omitempty"` // Go accepts the evidence, but there are no claims to compare
+	Stage       attest.Stage   `json:"stage,omitempty"`
+	Code        string         `json:"code,omitempty"`
+	WantMessage string         `json:"says,omitempty"` // a part of the client's error message
 
 	AWSRoot []byte          `json:"awsRoot,omitempty"` // a SubjectPublicKeyInfo to trust instead of AWS's
 	Valid   *bool           `json:"valid,omitempty"`   // the verdict that an AWS vector records, if its claims must meet Demand
@@ -40,42 +40,42 @@ type question struct {
 
 // evidenceCases is the input of clients/typescript/test/evidence.ts. Many cases share their collateral, so Contents has each byte string
 // once, and the cases refer to it by index.
-type questions struct {
-	Contents  [][]byte   `json:"contents"`
-	Questions []question `json:"questions"`
+type evidenceCases struct {
+	Contents [][]byte       `json:"contents"`
+	Cases    []evidenceCase `json:"questions"`
 
-	known map[string]int
+	contentIndex map[string]int
 }
 
 // addContent returns the index of raw in Contents, and appends it if it is new.
-func (q *questions) content(raw []byte) int {
-	n, ok := q.known[string(raw)]
+func (q *evidenceCases) addContent(raw []byte) int {
+	n, ok := q.contentIndex[string(raw)]
 	if !ok {
-		if q.known == nil {
-			q.known = map[string]int{}
+		if q.contentIndex == nil {
+			q.contentIndex = map[string]int{}
 		}
 		n = len(q.Contents)
-		q.known[string(raw)] = n
+		q.contentIndex[string(raw)] = n
 		q.Contents = append(q.Contents, append([]byte{}, raw...)) // a nil slice would be encoded as null
 	}
 	return n
 }
 
 // verifyAndAdd verifies evidence with v, and adds a case that expects the same verdict from the client. It returns that verdict.
-func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest.Collateral, at time.Time) (claims *attest.Claims, err error) {
+func (q *evidenceCases) verifyAndAdd(v *attest.Verifier, name string, quote []byte, c *attest.Collateral, at time.Time) (claims *attest.Claims, err error) {
 	root := v.Root().ID()
-	one := question{Name: name, Quote: q.content(quote), At: at.UnixMilli(), Root: hex.EncodeToString(root[:])}
+	one := evidenceCase{Name: name, Quote: q.addContent(quote), At: at.UnixMilli(), Root: hex.EncodeToString(root[:])}
 	switch {
 	case c == nil:
 	case c.AMDCRL != nil:
-		one.Collateral = map[string]int{"amdCRL": q.content(c.AMDCRL)}
+		one.Collateral = map[string]int{"amdCRL": q.addContent(c.AMDCRL)}
 	default:
 		one.Collateral = map[string]int{
-			"tcbInfo":         q.content(c.TCBInfo),
-			"qeIdentity":      q.content(c.QEIdentity),
-			"tcbSigningChain": q.content(c.TCBSigningChain),
-			"pckCRL":          q.content(c.PCKCRL),
-			"rootCRL":         q.content(c.RootCRL),
+			"tcbInfo":         q.addContent(c.TCBInfo),
+			"qeIdentity":      q.addContent(c.QEIdentity),
+			"tcbSigningChain": q.addContent(c.TCBSigningChain),
+			"pckCRL":          q.addContent(c.PCKCRL),
+			"rootCRL":         q.addContent(c.RootCRL),
 		}
 	}
 	parsed, err := attest.ParseEvidence(quote)
@@ -88,7 +88,7 @@ func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest
 	if refusal, ok := errors.AsType[*attest.Error](err); ok {
 		one.Stage, one.Code = refusal.Stage, refusalCode(err)
 	}
-	q.Questions = append(q.Questions, one)
+	q.Cases = append(q.Cases, one)
 	return one.Claims, err
 }
 
@@ -112,7 +112,7 @@ func refusalCode(err error) string {
 }
 
 // compareWithClient runs all cases in Node and in Chromium, and fails the test where the client's verdict differs from Go's.
-func (q *questions) compare(t *testing.T) {
+func (q *evidenceCases) compareWithClient(t *testing.T) {
 	t.Helper()
 	raw, err := json.Marshal(q)
 	if err != nil {
@@ -124,8 +124,8 @@ func (q *questions) compare(t *testing.T) {
 			Failed                    []string
 			Milliseconds              float64
 		}
-		if err := json.Unmarshal(answer, &got); err != nil || got.Checks != len(q.Questions) {
-			t.Errorf("%s ran %d checks, want %d (parse error: %v)", name, got.Checks, len(q.Questions), err)
+		if err := json.Unmarshal(answer, &got); err != nil || got.Checks != len(q.Cases) {
+			t.Errorf("%s ran %d checks, want %d (parse error: %v)", name, got.Checks, len(q.Cases), err)
 		}
 		for _, failure := range got.Failed[:min(len(got.Failed), 10)] {
 			t.Errorf("%s: %.2000s", name, failure)
@@ -145,22 +145,22 @@ func TestTypeScriptClientVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q := new(questions)
+	q := new(evidenceCases)
 	accepted, refused := 0, 0
-	ask := func(name string, part map[string][]byte, at time.Time) error {
-		_, err := q.ask(v, name, part[vectortest.Quote], &attest.Collateral{
+	addCase := func(name string, part map[string][]byte, at time.Time) error {
+		_, err := q.verifyAndAdd(v, name, part[vectortest.Quote], &attest.Collateral{
 			TCBInfo: part[vectortest.TCBInfo], QEIdentity: part[vectortest.QEIdentity], TCBSigningChain: part[vectortest.TCBChain],
 			PCKCRL: part[vectortest.PCKCRL], RootCRL: part[vectortest.RootCRL],
 		}, at)
 		return err
 	}
 	for _, c := range vectortest.Cases(t) {
-		if ask(c.ID, c.Read(t), c.At()) == nil {
+		if addCase(c.ID, c.Read(t), c.At()) == nil {
 			accepted++
 		}
 	}
 	for _, n := range vectortest.Negatives(t) {
-		if err := ask(n.ID+" "+n.Label, n.Read(t), n.At()); err != nil {
+		if err := addCase(n.ID+" "+n.Label, n.Read(t), n.At()); err != nil {
 			refused++
 		} else if n.IntelRefuses() {
 			t.Errorf("%s: Go accepts it, want a refusal like that of Intel's library: %v", n.ID, n.Intel)
@@ -169,5 +169,5 @@ func TestTypeScriptClientVectors(t *testing.T) {
 	if accepted == 0 || refused == 0 {
 		t.Fatalf("Go accepts %d vectors and refuses %d, want some of each", accepted, refused)
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }

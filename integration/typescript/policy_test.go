@@ -36,30 +36,30 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 	}
 	challenge := bytes.Repeat([]byte{6}, 32)
 	documents := map[string]json.RawMessage{
-		"sgx":                               attestation(t, pki, shown{}),
-		"tdx":                               attestation(t, pki, shown{td: septVEDisable}),
-		"for a challenge":                   attestation(t, pki, shown{challenge: challenge}),
-		"sgx in debug mode":                 attestation(t, pki, shown{debug: true}),
-		"tdx in debug mode":                 attestation(t, pki, shown{td: septVEDisable, debug: true}),
-		"tdx that can be interrupted":       attestation(t, pki, shown{td: 1 << 30}),
-		"tdx with an unknown attribute":     attestation(t, pki, shown{td: septVEDisable | 1<<12}),
-		"tdx with ICSSD":                    attestation(t, pki, shown{td: septVEDisable | 1<<16}),
-		"tdx under profiling":               attestation(t, pki, shown{td: septVEDisable | 1<<5}),
-		"tdx that can be moved":             attestation(t, pki, shown{td: septVEDisable | 1<<29}),
-		"sgx on an old machine":             attestation(t, pki, shown{tcb: attest.StatusOutOfDate}),
-		"sgx on a revoked machine":          attestation(t, pki, shown{tcb: attest.StatusRevoked}),
-		"of long ago":                       attestation(t, pki, shown{at: forgedAt.AddDate(0, -10, 0)}),
-		"snp":                               attestation(t, pki, shown{snp: &snp.Report{}}),
-		"snp in debug mode":                 attestation(t, pki, shown{snp: &snp.Report{Policy: snp.PolicyDebug}}),
-		"snp that can be moved":             attestation(t, pki, shown{snp: &snp.Report{Policy: snp.PolicyMigration}}),
-		"snp at another level":              attestation(t, pki, shown{snp: &snp.Report{VMPL: 2}}),
-		"snp on an old machine":             attestation(t, pki, shown{snp: &snp.Report{}, tcb: attest.StatusOutOfDate}),
-		"azure-snp":                         attestation(t, pki, shown{azure: true, snp: &snp.Report{}}),
-		"azure-snp in debug mode":           attestation(t, pki, shown{azure: true, snp: &snp.Report{Policy: snp.PolicyDebug}}),
-		"azure-tdx":                         attestation(t, pki, shown{azure: true, td: septVEDisable}),
-		"azure-tdx that can be interrupted": attestation(t, pki, shown{azure: true, td: 1 << 30}),
-		"azure-snp with a stateless TPM":    attestation(t, pki, shown{azure: true, snp: &snp.Report{}, stateless: true}),
-		"azure-tdx with a bound report":     attestation(t, pki, shown{azure: true, td: septVEDisable, boundReport: true}),
+		"sgx":                               makeAttestation(t, pki, attestationOptions{}),
+		"tdx":                               makeAttestation(t, pki, attestationOptions{td: septVEDisable}),
+		"for a challenge":                   makeAttestation(t, pki, attestationOptions{challenge: challenge}),
+		"sgx in debug mode":                 makeAttestation(t, pki, attestationOptions{debug: true}),
+		"tdx in debug mode":                 makeAttestation(t, pki, attestationOptions{td: septVEDisable, debug: true}),
+		"tdx that can be interrupted":       makeAttestation(t, pki, attestationOptions{td: 1 << 30}),
+		"tdx with an unknown attribute":     makeAttestation(t, pki, attestationOptions{td: septVEDisable | 1<<12}),
+		"tdx with ICSSD":                    makeAttestation(t, pki, attestationOptions{td: septVEDisable | 1<<16}),
+		"tdx under profiling":               makeAttestation(t, pki, attestationOptions{td: septVEDisable | 1<<5}),
+		"tdx that can be moved":             makeAttestation(t, pki, attestationOptions{td: septVEDisable | 1<<29}),
+		"sgx on an old machine":             makeAttestation(t, pki, attestationOptions{tcb: attest.StatusOutOfDate}),
+		"sgx on a revoked machine":          makeAttestation(t, pki, attestationOptions{tcb: attest.StatusRevoked}),
+		"of long ago":                       makeAttestation(t, pki, attestationOptions{at: forgedAt.AddDate(0, -10, 0)}),
+		"snp":                               makeAttestation(t, pki, attestationOptions{snp: &snp.Report{}}),
+		"snp in debug mode":                 makeAttestation(t, pki, attestationOptions{snp: &snp.Report{Policy: snp.PolicyDebug}}),
+		"snp that can be moved":             makeAttestation(t, pki, attestationOptions{snp: &snp.Report{Policy: snp.PolicyMigration}}),
+		"snp at another level":              makeAttestation(t, pki, attestationOptions{snp: &snp.Report{VMPL: 2}}),
+		"snp on an old machine":             makeAttestation(t, pki, attestationOptions{snp: &snp.Report{}, tcb: attest.StatusOutOfDate}),
+		"azure-snp":                         makeAttestation(t, pki, attestationOptions{azure: true, snp: &snp.Report{}}),
+		"azure-snp in debug mode":           makeAttestation(t, pki, attestationOptions{azure: true, snp: &snp.Report{Policy: snp.PolicyDebug}}),
+		"azure-tdx":                         makeAttestation(t, pki, attestationOptions{azure: true, td: septVEDisable}),
+		"azure-tdx that can be interrupted": makeAttestation(t, pki, attestationOptions{azure: true, td: 1 << 30}),
+		"azure-snp with a stateless TPM":    makeAttestation(t, pki, attestationOptions{azure: true, snp: &snp.Report{}, stateless: true}),
+		"azure-tdx with a bound report":     makeAttestation(t, pki, attestationOptions{azure: true, td: septVEDisable, boundReport: true}),
 	}
 	root := pki.Root().ID()
 	input, err := json.Marshal(map[string]any{"now": forgedAt.UnixMilli(), "root": hex.EncodeToString(root[:]), "documents": documents})
@@ -68,7 +68,7 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 	}
 	app := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if asked, err := hex.DecodeString(r.URL.Query().Get("challenge")); err == nil && r.URL.Path == "/app/attestation" {
-			_, _ = w.Write(attestation(t, pki, shown{challenge: asked}))
+			_, _ = w.Write(makeAttestation(t, pki, attestationOptions{challenge: asked}))
 		}
 	})
 	for name, answer := range runTypeScript(t, repo.TypeScriptClient+"/test/policy.ts", input, app) {
@@ -87,7 +87,7 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 const septVEDisable = 1 << 28
 
 // attestationOptions describes the enclave of an attestation document. The zero value is an SGX enclave on an up-to-date machine.
-type shown struct {
+type attestationOptions struct {
 	td        uint64      // if not zero, it is a TD with these attributes
 	snp       *snp.Report // if not nil, it is an SEV-SNP guest
 	azure     bool        // the TD or guest is a confidential VM on Azure
@@ -100,7 +100,7 @@ type shown struct {
 }
 
 // makeAttestation returns an app's attestation document, in the format that clients/typescript/DESIGN.md describes.
-func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
+func makeAttestation(t *testing.T, pki *simpki.PKI, s attestationOptions) json.RawMessage {
 	t.Helper()
 	field := func(b []byte, value string) []byte {
 		return append(endian.BigEndian.AppendUint32(b, uint32(len(value))), value...)
@@ -188,9 +188,9 @@ func TestTypeScriptClientEvaluates(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	browsertest.NeedPackages(t)
-	q, f := new(questions), newForger(t)
+	q, f := new(evidenceCases), newForger(t)
 	statuses := map[attest.Status]int{}
-	note := func(claims *attest.Claims, err error) {
+	countStatus := func(claims *attest.Claims, err error) {
 		if err == nil {
 			statuses[claims.TCB.Status]++
 		}
@@ -216,19 +216,19 @@ func TestTypeScriptClientEvaluates(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				note(q.ask(v, fmt.Sprint(status, part, evidence.tee), evidence.quote, c, forgedAt))
+				countStatus(q.verifyAndAdd(v, fmt.Sprint(status, part, evidence.tee), evidence.quote, c, forgedAt))
 			}
 		}
 	}
 	random := rand.New(rand.NewPCG(1, 2))
 	for i := range 300 {
-		quote, c := f.make(t, randomTCB(random))
-		note(q.ask(f.verifier, fmt.Sprintf("by chance %d", i), quote, c, forgedAt))
+		quote, c := f.makeEvidence(t, randomTCB(random))
+		countStatus(q.verifyAndAdd(f.verifier, fmt.Sprintf("random TCB %d", i), quote, c, forgedAt))
 	}
 	if len(statuses) != 10 {
 		t.Errorf("the cases have the TCB statuses %v, want all 10", statuses)
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
 type evidence struct {
@@ -240,7 +240,7 @@ type evidence struct {
 func quotesOf(t *testing.T, m *simpki.Platform) (all []evidence) {
 	t.Helper()
 	td := tdx.Body{TDAttributes: [8]byte{3: 0x10}, MRTD: [48]byte{1}}
-	for _, make := range []func() (attest.TEE, []byte, error){
+	for _, makeQuote := range []func() (attest.TEE, []byte, error){
 		func() (attest.TEE, []byte, error) {
 			q, err := m.QuoteSGX(sgx.Report{MREnclave: [32]byte{1}})
 			return attest.SGX, q, err
@@ -260,7 +260,7 @@ func quotesOf(t *testing.T, m *simpki.Platform) (all []evidence) {
 			return attest.TDX, q, err
 		},
 	} {
-		tee, quote, err := make()
+		tee, quote, err := makeQuote()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -31,7 +31,7 @@ func runTypeScript(t *testing.T, module string, input []byte, app http.Handler) 
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // enough for a busy machine
 	defer cancel()
 	done := make(chan []byte, 1)
-	site := httptest.NewServer(testSite(dir, app, done))
+	site := httptest.NewServer(newModuleHandler(dir, app, done))
 	defer site.Close()
 	if _, err := exec.LookPath("node"); err == nil {
 		const script = `import('./module.mjs').then(async ({ run }) =>
@@ -43,7 +43,7 @@ func runTypeScript(t *testing.T, module string, input []byte, app http.Handler) 
 		}
 	}
 	if _, err := exec.LookPath("chromium"); err == nil {
-		answers["chromium"] = browse(ctx, t, site.URL, done)
+		answers["chromium"] = runInChromium(ctx, t, site.URL, done)
 	}
 	if len(answers) == 0 {
 		t.Skip("neither node nor chromium is installed")
@@ -60,7 +60,7 @@ try {
 </script>`
 
 // newModuleHandler serves a page that runs the module in dir. The page posts the module's result, which is sent to done.
-func testSite(dir string, app http.Handler, done chan<- []byte) http.Handler {
+func newModuleHandler(dir string, app http.Handler, done chan<- []byte) http.Handler {
 	mux := http.NewServeMux()
 	if app != nil {
 		mux.Handle("/app/", app)
@@ -87,7 +87,7 @@ func testSite(dir string, app http.Handler, done chan<- []byte) http.Handler {
 }
 
 // runInChromium opens a page in headless Chromium, and returns the result that arrives on done.
-func browse(ctx context.Context, t *testing.T, url string, done <-chan []byte) []byte {
+func runInChromium(ctx context.Context, t *testing.T, url string, done <-chan []byte) []byte {
 	t.Helper()
 	profile, err := os.MkdirTemp("", "chromium")
 	if err != nil {

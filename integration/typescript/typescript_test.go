@@ -203,7 +203,7 @@ func TestTypeScriptOutcomes(t *testing.T) {
 }
 
 // maxClientSize is the limit in bytes for the TypeScript client, minified and compressed with gzip.
-const mostOfClient = 46_400
+const maxClientSize = 46_400
 
 // TestTypeScriptClientSize checks and prints the size of the bundled client, both complete and with only one of its exports.
 func TestTypeScriptClientSize(t *testing.T) {
@@ -233,9 +233,9 @@ func TestTypeScriptClientSize(t *testing.T) {
 			t.Fatal(err)
 		}
 		size := compressed.Len()
-		t.Logf("%s: %d bytes, of at most %d", use.name, size, mostOfClient)
-		if size > mostOfClient {
-			t.Errorf("the client has %d bytes, want at most %d: find what has grown, or raise the limit with a reason", size, mostOfClient)
+		t.Logf("%s: %d bytes, of at most %d", use.name, size, maxClientSize)
+		if size > maxClientSize {
+			t.Errorf("the client has %d bytes, want at most %d: find what has grown, or raise the limit with a reason", size, maxClientSize)
 		}
 	}
 }

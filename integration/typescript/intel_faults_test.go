@@ -30,20 +30,20 @@ func TestTypeScriptClientForgeries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	browsertest.NeedPackages(t)
-	f, q := newForger(t), new(questions)
+	f, q := newForger(t), new(evidenceCases)
 	stages := map[attest.Stage]int{}
-	ask := func(name string, change forgery, at time.Time) {
-		quote, c := f.make(t, change)
-		claims, _ := q.ask(f.verifier, name, quote, c, at)
-		if stage := q.Questions[len(q.Questions)-1].Stage; (stage == "") != strings.HasPrefix(name, "good: ") {
+	addCase := func(name string, change forgery, at time.Time) {
+		quote, c := f.makeEvidence(t, change)
+		claims, _ := q.verifyAndAdd(f.verifier, name, quote, c, at)
+		if stage := q.Cases[len(q.Cases)-1].Stage; (stage == "") != strings.HasPrefix(name, "good: ") {
 			t.Errorf("%s: Go ends at stage %q (accepted: %v), want it to accept exactly the good cases", name, stage, claims != nil)
 		} else {
 			stages[stage]++
 		}
 	}
-	for _, faults := range []map[string]forgery{certificateFaults(t, f), listFaults(), documentFaults(t), quoteFaults()} {
+	for _, faults := range []map[string]forgery{certificateFaults(t, f), crlFaults(), documentFaults(t), quoteFaults()} {
 		for name, change := range faults {
-			ask(name, change, forgedAt)
+			addCase(name, change, forgedAt)
 		}
 	}
 	for name, at := range map[string]time.Time{
@@ -55,14 +55,14 @@ func TestTypeScriptClientForgeries(t *testing.T) {
 		"after all certificates":  forgedAt.AddDate(2, 0, 0),
 		"before all certificates": forgedAt.AddDate(-2, 0, 0),
 	} {
-		ask(name, forgery{}, at)
+		addCase(name, forgery{}, at)
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "revocation", "collateral", "qe", "signature", "tcb"} {
 		if stages[stage] == 0 {
 			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
 // certificateFaults returns changes to the PCK certificate chain, and to the chain that signs the collateral.
@@ -72,28 +72,28 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 		t.Fatal(err)
 	}
 	faults := map[string]forgery{
-		"good: nothing":          {},
-		"good: nothing, of a TD": {tee: attest.TDX},
-		"good: root first":       {chain: func(s string) string { p := strings.SplitAfter(s, "END CERTIFICATE-----\n"); return p[2] + p[0] + p[1] }},
-		"good: no line breaks":   {chain: func(s string) string { return strings.ReplaceAll(s, "-----\n-----", "----------") }},
-		"good: CRLF and NUL":     {chain: func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") + "\x00" }},
-		"text before":            {chain: func(s string) string { return "x" + s }},
-		"text behind":            {chain: func(s string) string { return s + "x" }},
-		"text between":           {chain: func(s string) string { return strings.Replace(s, "-----\n-----", "-----\nx\n-----", 1) }},
-		"two certificates":       {chain: func(s string) string { return s[:strings.LastIndex(s, "-----BEGIN")] }},
-		"four certificates":      {chain: func(s string) string { return s + s[strings.LastIndex(s, "-----BEGIN"):] }},
+		"good: unchanged":          {},
+		"good: unchanged, of a TD": {tee: attest.TDX},
+		"good: root first":         {chain: func(s string) string { p := strings.SplitAfter(s, "END CERTIFICATE-----\n"); return p[2] + p[0] + p[1] }},
+		"good: no line breaks":     {chain: func(s string) string { return strings.ReplaceAll(s, "-----\n-----", "----------") }},
+		"good: CRLF and NUL":       {chain: func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") + "\x00" }},
+		"text before":              {chain: func(s string) string { return "x" + s }},
+		"text behind":              {chain: func(s string) string { return s + "x" }},
+		"text between":             {chain: func(s string) string { return strings.Replace(s, "-----\n-----", "-----\nx\n-----", 1) }},
+		"two certificates":         {chain: func(s string) string { return s[:strings.LastIndex(s, "-----BEGIN")] }},
+		"four certificates":        {chain: func(s string) string { return s + s[strings.LastIndex(s, "-----BEGIN"):] }},
 		"one twice": {chain: func(s string) string {
 			i := strings.LastIndex(s, "-----BEGIN")
 			return s[:i] + s[:strings.Index(s, "END CERTIFICATE-----")+20]
 		}},
 		"no chain":                {chain: func(string) string { return "" }},
-		"bits that are not used":  {chain: spareBits},
+		"bits that are not used":  {chain: setUnusedBase64Bit},
 		"a tab inside the Base64": {chain: func(s string) string { return strings.Replace(s, "\nMII", "\nM\tII", 1) }},
 	}
-	for _, who := range []string{"root", "ca", "leaf", "signing"} {
+	for _, role := range []string{"root", "ca", "leaf", "signing"} {
 		set := func(name string, edit func(c *x509.Certificate)) {
-			faults[name+" of "+who] = forgery{cert: func(w string, c *x509.Certificate) {
-				if w == who {
+			faults[name+" of "+role] = forgery{cert: func(w string, c *x509.Certificate) {
+				if w == role {
 					edit(c)
 				}
 			}}
@@ -109,32 +109,32 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 		set("expired", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) })
 		set("good: ends now", func(c *x509.Certificate) { c.NotAfter = forgedAt })
 		set("early", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) })
-		set("no use", func(c *x509.Certificate) { c.KeyUsage = 0 })
-		set("all uses", func(c *x509.Certificate) { c.KeyUsage = 0x1ff })
+		set("no key usage", func(c *x509.Certificate) { c.KeyUsage = 0 })
+		set("all key usages", func(c *x509.Certificate) { c.KeyUsage = 0x1ff })
 		set("no constraints", func(c *x509.Certificate) { c.BasicConstraintsValid, c.IsCA = false, false })
 		set("the other constraint", func(c *x509.Certificate) { c.IsCA = !c.IsCA })
 		set("SHA-384", func(c *x509.Certificate) { c.SignatureAlgorithm = x509.ECDSAWithSHA384 })
 		set("good: a long serial number", func(c *x509.Certificate) { c.SerialNumber = new(big.Int).Lsh(big.NewInt(0xff), 150) })
 		set("good: until 2060", func(c *x509.Certificate) { c.NotAfter = time.Date(2060, 1, 1, 0, 0, 0, 0, time.UTC) })
-		faults["P-384 of "+who] = forgery{public: func(w string) any {
-			if w == who {
+		faults["P-384 of "+role] = forgery{public: func(w string) any {
+			if w == role {
 				return &p384.PublicKey
 			}
 			return nil
 		}}
-		faults["another key of "+who] = forgery{public: func(w string) any {
-			if w == who {
+		faults["another key of "+role] = forgery{public: func(w string) any {
+			if w == role {
 				return &f.keys["attestation"].PublicKey
 			}
 			return nil
 		}}
 	}
 	// The root and the CA may have all key usages. The two end-entity certificates may not.
-	for _, who := range []string{"root", "ca"} {
-		faults["good: all uses of "+who] = faults["all uses of "+who]
-		delete(faults, "all uses of "+who)
+	for _, role := range []string{"root", "ca"} {
+		faults["good: all key usages of "+role] = faults["all key usages of "+role]
+		delete(faults, "all key usages of "+role)
 	}
-	for name, edit := range machineFaults(t, f) {
+	for name, edit := range sgxExtensionFaults(t, f) {
 		faults[name] = forgery{cert: func(w string, c *x509.Certificate) {
 			if w == "leaf" {
 				c.ExtraExtensions = edit
@@ -145,7 +145,7 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 }
 
 // setUnusedBase64Bit makes a PEM chain non-canonical. It sets an unused bit in the last character before the first Base64 padding.
-func spareBits(s string) string {
+func setUnusedBase64Bit(s string) string {
 	end := strings.Index(s, "=\n-----END")
 	if end < 0 { // no certificate happens to be padded, so make the chain invalid in another way
 		return "x" + s
@@ -155,13 +155,13 @@ func spareBits(s string) string {
 }
 
 // sgxExtensionFaults returns variants of the PCK certificate's SGX extension. It has seven parts, of which the last two are optional.
-func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
+func sgxExtensionFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 	type part struct {
 		ID    asn1.ObjectIdentifier
 		Value asn1.RawValue
 	}
 	var good []part
-	if _, err := asn1.Unmarshal(f.machine.Value, &good); err != nil || len(good) != 7 {
+	if _, err := asn1.Unmarshal(f.sgxExtension.Value, &good); err != nil || len(good) != 7 {
 		t.Fatalf("parse the SGX extension: got %d parts and error %v, want 7 parts", len(good), err)
 	}
 	faults := map[string][]pkix.Extension{"no SGX extension": nil}
@@ -170,7 +170,7 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 		if err != nil {
 			t.Fatal(err)
 		}
-		faults[name] = []pkix.Extension{{Id: f.machine.Id, Value: value}}
+		faults[name] = []pkix.Extension{{Id: f.sgxExtension.Id, Value: value}}
 	}
 	octets := func(n int) asn1.RawValue { return asn1.RawValue{Tag: asn1.TagOctetString, Bytes: make([]byte, n)} }
 	for i := range good {
@@ -184,7 +184,7 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 		}
 		add(fmt.Sprintf("%sSGX extension without part %d", optional, i+1), without...)
 		add(fmt.Sprintf("SGX extension with part %d twice", i+1), twice...)
-		other[i].ID = append(append(asn1.ObjectIdentifier{}, f.machine.Id...), 8)
+		other[i].ID = append(append(asn1.ObjectIdentifier{}, f.sgxExtension.Id...), 8)
 		add(fmt.Sprintf("SGX extension with part 8 for part %d", i+1), other...)
 		longer[i].Value = octets(17)
 		add(fmt.Sprintf("SGX extension with 17 bytes as part %d", i+1), longer...)
@@ -198,17 +198,17 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 		parts[i].Value = asn1.RawValue{FullBytes: value}
 		add("SGX extension with "+name, parts...)
 	}
-	faults["trailing byte in the SGX extension"] = []pkix.Extension{{Id: f.machine.Id, Value: append(bytes.Clone(f.machine.Value), 0)}}
+	faults["trailing byte in the SGX extension"] = []pkix.Extension{{Id: f.sgxExtension.Id, Value: append(bytes.Clone(f.sgxExtension.Value), 0)}}
 	return faults
 }
 
 // crlFaults returns changes to the revocation lists of the root and of the PCK CA.
-func listFaults() map[string]forgery {
+func crlFaults() map[string]forgery {
 	faults := map[string]forgery{}
-	for _, who := range []string{"root", "ca"} {
+	for _, role := range []string{"root", "ca"} {
 		set := func(name string, edit func(l *x509.RevocationList)) {
-			faults[name+" in the list of "+who] = forgery{list: func(w string, l *x509.RevocationList) {
-				if w == who {
+			faults[name+" in the CRL of "+role] = forgery{crl: func(w string, l *x509.RevocationList) {
+				if w == role {
 					edit(l)
 				}
 			}}
@@ -232,9 +232,9 @@ func listFaults() map[string]forgery {
 		set("a partition", extension(false, 2, 5, 29, 28))
 		set("good: a large number", func(l *x509.RevocationList) { l.Number = new(big.Int).Lsh(big.NewInt(1), 100) })
 	}
-	add := func(name string, who string, serial int64) {
-		faults[name] = forgery{list: func(w string, l *x509.RevocationList) {
-			if w == who {
+	add := func(name string, role string, serial int64) {
+		faults[name] = forgery{crl: func(w string, l *x509.RevocationList) {
+			if w == role {
 				l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(serial), RevocationTime: forgedAt}}
 			}
 		}}
@@ -244,21 +244,21 @@ func listFaults() map[string]forgery {
 	add("revoked CA", "root", 102)
 	add("revoked signer", "root", 107)
 	add("good: the leaf's number in the root's list", "root", 104)
-	finished := func(edit func(c *attest.Collateral)) forgery {
-		return forgery{finished: func(q []byte, c *attest.Collateral) []byte { edit(c); return q }}
+	afterSigning := func(edit func(c *attest.Collateral)) forgery {
+		return forgery{afterSigning: func(q []byte, c *attest.Collateral) []byte { edit(c); return q }}
 	}
-	faults["good: lists in PEM"] = finished(func(c *attest.Collateral) {
+	faults["good: lists in PEM"] = afterSigning(func(c *attest.Collateral) {
 		c.RootCRL = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: c.RootCRL})
 		c.PCKCRL = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: c.PCKCRL})
 	})
-	faults["lists as certificates"] = finished(func(c *attest.Collateral) {
+	faults["lists as certificates"] = afterSigning(func(c *attest.Collateral) {
 		c.RootCRL = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.RootCRL})
 	})
-	faults["lists that changed places"] = finished(func(c *attest.Collateral) { c.RootCRL, c.PCKCRL = c.PCKCRL, c.RootCRL })
-	faults["a byte behind a list"] = finished(func(c *attest.Collateral) { c.PCKCRL = append(c.PCKCRL, 0) })
-	faults["a changed list"] = finished(func(c *attest.Collateral) { c.PCKCRL[40] ^= 1 })
-	faults["no list"] = finished(func(c *attest.Collateral) { c.PCKCRL = nil })
-	faults["a list that is too large"] = finished(func(c *attest.Collateral) { c.PCKCRL = append(c.PCKCRL, make([]byte, attest.MaxCRL)...) })
+	faults["lists that changed places"] = afterSigning(func(c *attest.Collateral) { c.RootCRL, c.PCKCRL = c.PCKCRL, c.RootCRL })
+	faults["a byte behind a list"] = afterSigning(func(c *attest.Collateral) { c.PCKCRL = append(c.PCKCRL, 0) })
+	faults["a changed list"] = afterSigning(func(c *attest.Collateral) { c.PCKCRL[40] ^= 1 })
+	faults["no list"] = afterSigning(func(c *attest.Collateral) { c.PCKCRL = nil })
+	faults["a list that is too large"] = afterSigning(func(c *attest.Collateral) { c.PCKCRL = append(c.PCKCRL, make([]byte, attest.MaxCRL)...) })
 	return faults
 }
 
@@ -312,8 +312,8 @@ func documentFaults(t *testing.T) map[string]forgery {
 		}
 		add("too many keys", `"fmspc"`, many.String()+`"fmspc"`)
 	}
-	finished := func(edit func(c *attest.Collateral)) forgery {
-		return forgery{finished: func(q []byte, c *attest.Collateral) []byte { edit(c); return q }}
+	afterSigning := func(edit func(c *attest.Collateral)) forgery {
+		return forgery{afterSigning: func(q []byte, c *attest.Collateral) []byte { edit(c); return q }}
 	}
 	replace := func(part *[]byte, old, with string) {
 		if !bytes.Contains(*part, []byte(old)) {
@@ -321,53 +321,53 @@ func documentFaults(t *testing.T) map[string]forgery {
 		}
 		*part = bytes.Replace(*part, []byte(old), []byte(with), 1)
 	}
-	faults["something unsigned"] = finished(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo"`, `{"x":1,"tcbInfo"`) })
-	faults["good: white space around"] = finished(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo":`, "\n { \"tcbInfo\" : ") })
-	faults["white space inside"] = finished(func(c *attest.Collateral) { replace(&c.TCBInfo, `"fmspc":`, `"fmspc": `) })
-	faults["a byte-order mark"] = finished(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo"`, "\ufeff{\"tcbInfo\"") })
-	faults["text behind"] = finished(func(c *attest.Collateral) { c.QEIdentity = append(c.QEIdentity, "{}"...) })
-	faults["documents that changed places"] = finished(func(c *attest.Collateral) { c.TCBInfo, c.QEIdentity = c.QEIdentity, c.TCBInfo })
-	faults["a changed document"] = finished(func(c *attest.Collateral) { replace(&c.QEIdentity, "Revoked", "Revoket") })
-	faults["a document that is too large"] = finished(func(c *attest.Collateral) { c.QEIdentity = append(c.QEIdentity, make([]byte, attest.MaxQEIdentity)...) })
-	faults["a chain of the machine for documents"] = forgery{finished: func(q []byte, c *attest.Collateral) []byte { c.TCBSigningChain = c.TCBSigningChain[:900]; return q }}
+	faults["something unsigned"] = afterSigning(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo"`, `{"x":1,"tcbInfo"`) })
+	faults["good: white space around"] = afterSigning(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo":`, "\n { \"tcbInfo\" : ") })
+	faults["white space inside"] = afterSigning(func(c *attest.Collateral) { replace(&c.TCBInfo, `"fmspc":`, `"fmspc": `) })
+	faults["a byte-order mark"] = afterSigning(func(c *attest.Collateral) { replace(&c.TCBInfo, `{"tcbInfo"`, "\ufeff{\"tcbInfo\"") })
+	faults["text behind"] = afterSigning(func(c *attest.Collateral) { c.QEIdentity = append(c.QEIdentity, "{}"...) })
+	faults["documents that changed places"] = afterSigning(func(c *attest.Collateral) { c.TCBInfo, c.QEIdentity = c.QEIdentity, c.TCBInfo })
+	faults["a changed document"] = afterSigning(func(c *attest.Collateral) { replace(&c.QEIdentity, "Revoked", "Revoket") })
+	faults["a document that is too large"] = afterSigning(func(c *attest.Collateral) { c.QEIdentity = append(c.QEIdentity, make([]byte, attest.MaxQEIdentity)...) })
+	faults["a truncated TCB signing chain"] = forgery{afterSigning: func(q []byte, c *attest.Collateral) []byte { c.TCBSigningChain = c.TCBSigningChain[:900]; return q }}
 	return faults
 }
 
 // quoteFaults returns changes to the report of the quoting enclave (QE), the attestation key, the TD report and the quote's bytes.
 func quoteFaults() map[string]forgery {
 	faults := map[string]forgery{
-		"QE of another signer":      {qe: func(r *sgx.Report) { r.MRSigner[0] ^= 1 }},
-		"QE of another product":     {qe: func(r *sgx.Report) { r.ISVProdID++ }},
-		"QE in debug mode":          {qe: func(r *sgx.Report) { r.Attributes[0] |= 2 }},
-		"QE with MISCSELECT":        {qe: func(r *sgx.Report) { r.MiscSelect = 1 << 24 }},
-		"good: QE that is old":      {qe: func(r *sgx.Report) { r.ISVSVN = 6 }},
-		"good: QE that is revoked":  {qe: func(r *sgx.Report) { r.ISVSVN = 3 }},
-		"good: QE that is unlisted": {qe: func(r *sgx.Report) { r.ISVSVN = 0 }},
-		"QE that vouches for none":  {qe: func(r *sgx.Report) { r.ReportData = [64]byte{} }},
-		"good: QE that says more":   {qe: func(r *sgx.Report) { r.ReportData[40] = 1 }},
-		"a key that is no point":    {key: func(k *[64]byte) { k[63] ^= 1 }},
-		"a key of zeros":            {key: func(k *[64]byte) { *k = [64]byte{} }},
-		"unknown TDX module":        {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.TEETCBSVN[1] = 2 }},
-		"SEAM attributes":           {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.SEAMAttributes[7] = 1 }},
-		"SEAM signer":               {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.MRSignerSEAM[7] = 1 }},
+		"QE of another signer":            {qe: func(r *sgx.Report) { r.MRSigner[0] ^= 1 }},
+		"QE of another product":           {qe: func(r *sgx.Report) { r.ISVProdID++ }},
+		"QE in debug mode":                {qe: func(r *sgx.Report) { r.Attributes[0] |= 2 }},
+		"QE with MISCSELECT":              {qe: func(r *sgx.Report) { r.MiscSelect = 1 << 24 }},
+		"good: QE that is old":            {qe: func(r *sgx.Report) { r.ISVSVN = 6 }},
+		"good: QE that is revoked":        {qe: func(r *sgx.Report) { r.ISVSVN = 3 }},
+		"good: QE that is unlisted":       {qe: func(r *sgx.Report) { r.ISVSVN = 0 }},
+		"QE report that binds no key":     {qe: func(r *sgx.Report) { r.ReportData = [64]byte{} }},
+		"good: QE report with extra data": {qe: func(r *sgx.Report) { r.ReportData[40] = 1 }},
+		"a key that is no point":          {key: func(k *[64]byte) { k[63] ^= 1 }},
+		"a key of zeros":                  {key: func(k *[64]byte) { *k = [64]byte{} }},
+		"unknown TDX module":              {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.TEETCBSVN[1] = 2 }},
+		"SEAM attributes":                 {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.SEAMAttributes[7] = 1 }},
+		"SEAM signer":                     {tee: attest.TDX, td: func(b *tdx.Body, _ *tdx.Body15) { b.MRSignerSEAM[7] = 1 }},
 		"good: unknown module in force, which is a status": {tee: attest.TDX, td: func(b *tdx.Body, more *tdx.Body15) {
 			b.TEETCBSVN[0], more.TEETCBSVN2 = 6, [16]byte{11, 2, 10}
 		}},
 	}
-	finished := func(name string, tee attest.TEE, edit func(q []byte) []byte) {
-		faults[name+", "+string(tee)] = forgery{tee: tee, finished: func(q []byte, _ *attest.Collateral) []byte { return edit(q) }}
+	afterSigning := func(name string, tee attest.TEE, edit func(q []byte) []byte) {
+		faults[name+", "+string(tee)] = forgery{tee: tee, afterSigning: func(q []byte, _ *attest.Collateral) []byte { return edit(q) }}
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		for _, n := range []int{0, 1, 47, 48, 100, 431, 432, 436, 700, 1100, 1500} {
-			finished(fmt.Sprintf("the first %d bytes", n), tee, func(q []byte) []byte { return q[:n] })
+			afterSigning(fmt.Sprintf("the first %d bytes", n), tee, func(q []byte) []byte { return q[:n] })
 		}
-		finished("a byte behind it", tee, func(q []byte) []byte { return append(q, 0) })
-		finished("too large", tee, func(q []byte) []byte { return append(q, make([]byte, attest.MaxQuote)...) })
-		finished("text", tee, func(q []byte) []byte { return fmt.Appendf(nil, "%x", q) })
-		finished("an Open Enclave report", tee, func(q []byte) []byte { return append([]byte{1, 0, 0, 0, 2, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0}, q...) })
+		afterSigning("a byte behind it", tee, func(q []byte) []byte { return append(q, 0) })
+		afterSigning("too large", tee, func(q []byte) []byte { return append(q, make([]byte, attest.MaxQuote)...) })
+		afterSigning("text", tee, func(q []byte) []byte { return fmt.Appendf(nil, "%x", q) })
+		afterSigning("an Open Enclave report", tee, func(q []byte) []byte { return append([]byte{1, 0, 0, 0, 2, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0}, q...) })
 		for _, at := range []int{0, 2, 4, 12} { // version, key type, TEE, vendor
 			for _, with := range []byte{0, 1, 2, 3, 4, 5, 6, 0x81} {
-				finished(fmt.Sprintf("byte %d is %d", at, with), tee, func(q []byte) []byte {
+				afterSigning(fmt.Sprintf("byte %d is %d", at, with), tee, func(q []byte) []byte {
 					if q[at] == with { // the byte has this value already, so use an invalid one
 						with = 7
 					}

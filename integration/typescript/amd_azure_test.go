@@ -27,7 +27,7 @@ import (
 )
 
 // azureFault changes the parts of an Azure VM's evidence before they are encoded. ak is the attestation key of the VM's TPM.
-type vmFault func(parts *attest.AzureParts, ak *rsa.PrivateKey)
+type azureFault func(parts *attest.AzureParts, ak *rsa.PrivateKey)
 
 // TestTypeScriptClientAzure checks that the client agrees with package attest on evidence of Azure's confidential VMs, on SEV-SNP and TDX.
 // Most cases change the TPM's quote or the paravisor's (HCL) report. Only those with "good: " in their name may be accepted.
@@ -51,29 +51,29 @@ func TestTypeScriptClientAzure(t *testing.T) {
 	must(err)
 	other, err := rsa.GenerateKey(rand.Reader, 2048)
 	must(err)
-	q, stages := new(questions), map[attest.Stage]int{}
+	q, stages := new(evidenceCases), map[attest.Stage]int{}
 	sign := func(p *attest.AzureParts, ak *rsa.PrivateKey) {
 		digest := sha256.Sum256(p.Message)
 		p.Signature, err = rsa.SignPKCS1v15(nil, ak, crypto.SHA256, digest[:])
 		must(err)
 	}
-	message := func(change func(m []byte) []byte) vmFault {
+	message := func(change func(m []byte) []byte) azureFault {
 		return func(p *attest.AzureParts, ak *rsa.PrivateKey) { p.Message = change(p.Message); sign(p, ak) }
 	}
-	report := func(change func(r []byte) []byte) vmFault {
+	report := func(change func(r []byte) []byte) azureFault {
 		return func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.HCLReport = change(p.HCLReport) }
 	}
 	set := func(at int, b byte) func([]byte) []byte { return func(raw []byte) []byte { raw[at] = b; return raw } }
 	const selection = 6 + 2 + 34 + 2 + 32 + 25 // the offset of the PCR selection in the TPM's message
 	const runtime = 32 + snp.ReportSize        // the offset of the runtime data in the paravisor's report
-	faults := map[string]vmFault{
-		"good: nothing":                  func(*attest.AzureParts, *rsa.PrivateKey) {},
+	faults := map[string]azureFault{
+		"good: unchanged":                func(*attest.AzureParts, *rsa.PrivateKey) {},
 		"good: zeros behind the report":  report(func(r []byte) []byte { return append(r, 0, 0) }),
-		"a PCR":                          func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.PCRs[4][0]++ },
+		"a changed PCR":                  func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.PCRs[4][0]++ },
 		"other report data":              func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.ReportData[0]++ },
 		"another attestation key":        func(p *attest.AzureParts, _ *rsa.PrivateKey) { sign(p, other) },
 		"a long signature":               func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.Signature = append(p.Signature, make([]byte, 512)...) },
-		"what no TPM has made":           message(set(0, 0)),
+		"a wrong TPM magic number":       message(set(0, 0)),
 		"a certified key":                message(set(5, 0x17)),
 		"bytes behind the message":       message(func(m []byte) []byte { return append(m, 0) }),
 		"a truncated message":            message(func(m []byte) []byte { return m[:len(m)-1] }),
@@ -81,7 +81,7 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		"another bank":                   message(set(selection+5, 4)),
 		"an unknown bank":                message(set(selection+5, 9)),
 		"other registers":                message(set(selection+7, 0xFE)),
-		"runtime data":                   report(func(r []byte) []byte { r[len(r)-3]++; return r }),
+		"changed runtime data":           report(func(r []byte) []byte { r[len(r)-3]++; return r }),
 		"no paravisor":                   report(set(0, 'X')),
 		"a later report":                 report(set(4, 3)),
 		"a later format":                 report(set(runtime+4, 2)),
@@ -94,10 +94,10 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		"another attestation key's type": report(func(r []byte) []byte { return []byte(strings.Replace(string(r), `"kty":"RSA"`, `"kty":"XXX"`, 1)) }),
 		"no attestation key":             report(func(r []byte) []byte { return []byte(strings.Replace(string(r), "HCLAkPub", "HCLEkPub", 1)) }),
 	}
-	ask := func(name string, vm simpki.AzureVM, fault vmFault) {
-		below, err := m.Paravisor(vm, &ak.PublicKey)
+	addCase := func(name string, vm simpki.AzureVM, fault azureFault) {
+		paravisor, err := m.Paravisor(vm, &ak.PublicKey)
 		must(err)
-		p := attest.AzureParts{HCLReport: below.Report, PCRs: vm.PCRs, ReportData: [64]byte{1, 2}, Leaf: below.Leaf, Issuer: below.Issuer, TDQuote: below.TDQuote}
+		p := attest.AzureParts{HCLReport: paravisor.Report, PCRs: vm.PCRs, ReportData: [64]byte{1, 2}, Leaf: paravisor.Leaf, Issuer: paravisor.Issuer, TDQuote: paravisor.TDQuote}
 		challenge := attest.AzureChallenge(p.ReportData)
 		p.Message, p.Signature, err = simpki.QuotePCRs(ak, vm.PCRs, challenge[:])
 		must(err)
@@ -109,8 +109,8 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		}
 		c, err := pki.Collateral(tee, m.FMSPC(), forgedAt)
 		must(err)
-		_, err = q.ask(v, name, evidence, c, forgedAt)
-		if stage := q.Questions[len(q.Questions)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
+		_, err = q.verifyAndAdd(v, name, evidence, c, forgedAt)
+		if stage := q.Cases[len(q.Cases)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
 			t.Errorf("%s: Go ends at stage %q with error %v, want it to accept exactly the good cases", name, stage, err)
 		} else {
 			stages[stage]++
@@ -120,22 +120,22 @@ func TestTypeScriptClientAzure(t *testing.T) {
 	guest := simpki.AzureVM{PCRs: pcrs, SNP: &snp.Report{Measurement: [48]byte{9}}}
 	td := simpki.AzureVM{PCRs: pcrs, TD: &tdx.Body{MRTD: [48]byte{9}, TDAttributes: [8]byte{3: 0x10}}}
 	for name, fault := range faults {
-		ask("SEV-SNP, "+name, guest, fault)
-		ask("TDX, "+name, td, fault)
+		addCase("SEV-SNP, "+name, guest, fault)
+		addCase("TDX, "+name, td, fault)
 	}
 	own := guest
 	own.SNP = &snp.Report{VMPL: 1}
-	ask("a report that the guest has asked for", own, faults["good: nothing"])
+	addCase("a report that the guest has asked for", own, faults["good: unchanged"])
 	elsewhere, err := m.Paravisor(simpki.AzureVM{PCRs: pcrs, TD: &tdx.Body{MRTD: [48]byte{8}}}, &other.PublicKey)
 	must(err)
-	ask("the quote of another TD", td, func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.TDQuote = elsewhere.TDQuote })
-	ask("a TD's quote for a guest", guest, func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.TDQuote = elsewhere.TDQuote })
+	addCase("the quote of another TD", td, func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.TDQuote = elsewhere.TDQuote })
+	addCase("a TD's quote for a guest", guest, func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.TDQuote = elsewhere.TDQuote })
 	for _, stage := range []attest.Stage{"", "parse", "qe", "signature"} {
 		if stages[stage] == 0 {
 			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
 // TestTypeScriptClientAMDRoots compares AMD's root keys in the client with those of package snp.
@@ -167,7 +167,7 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q := new(questions)
+	q := new(evidenceCases)
 	accepted, refused := 0, 0
 	for _, c := range vectortest.Platforms(t, "snp") {
 		if c.Files["crl"] == "" || c.Files["leaf"] == "" || c.Files["intermediate"] == "" {
@@ -182,8 +182,8 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 		evidence, _ := attest.SNPEvidence(part["report"], part["leaf"], part["intermediate"])
 		at, list := time.Unix(c.Time, 0), &attest.Collateral{AMDCRL: part["crl"]}
 		if !strings.HasPrefix(c.ID, "signed-") {
-			_, err = q.ask(genuine, c.ID, evidence, list, at)
-		} else if err = q.askBelow(t, c.ID, part["root"], evidence, part, at); err != nil && c.Expect.Valid != nil && *c.Expect.Valid {
+			_, err = q.verifyAndAdd(genuine, c.ID, evidence, list, at)
+		} else if err = q.addUnderAMDRoot(t, c.ID, part["root"], evidence, part, at); err != nil && c.Expect.Valid != nil && *c.Expect.Valid {
 			t.Errorf("Go refuses the valid vector %s: %v", c.ID, err)
 		}
 		if err == nil {
@@ -195,11 +195,11 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 	if accepted < 5 || refused < 20 {
 		t.Fatalf("Go accepts %d vectors and refuses %d, want at least 5 and 20", accepted, refused)
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
 // unboundMessage is the error of both verifiers if the TPM has quoted a challenge other than Claviger's.
-const unbound = "the TPM's quote does not bind the report data"
+const unboundMessage = "the TPM's quote does not bind the report data"
 
 // TestTypeScriptClientAzureVectors checks that the client agrees with Go on third-party evidence from Azure. Other programs have chosen the
 // TPM's challenges, so no vector can be accepted. A genuine one must pass every check but the last, which compares the challenge. A mutated
@@ -212,9 +212,9 @@ func TestTypeScriptClientAzureVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q := new(questions)
-	last := map[string]int{}
-	earlier := 0
+	q := new(evidenceCases)
+	refusedAtLastCheck := map[string]int{}
+	refusedEarlier := 0
 	for _, c := range vectortest.Platforms(t, "azure-snp", "azure-tdx") {
 		if strings.HasPrefix(c.ID, "signed-") {
 			continue // these have test roots and no CRL
@@ -246,28 +246,28 @@ func TestTypeScriptClientAzureVectors(t *testing.T) {
 			}
 		}
 		evidence, _ := attest.AzureEvidence(p)
-		_, err := q.ask(v, c.ID, evidence, collateral, time.Unix(c.Time, 0))
+		_, err := q.verifyAndAdd(v, c.ID, evidence, collateral, time.Unix(c.Time, 0))
 		switch {
 		case err == nil:
 			t.Errorf("%s: Go accepts it, want a refusal", c.ID)
-		case strings.Contains(err.Error(), unbound):
-			q.Questions[len(q.Questions)-1].Says = unbound
-			last[c.Kind]++
+		case strings.Contains(err.Error(), unboundMessage):
+			q.Cases[len(q.Cases)-1].WantMessage = unboundMessage
+			refusedAtLastCheck[c.Kind]++
 		case c.Base == "":
 			t.Errorf("Go refuses the genuine vector %s before the last check: %v", c.ID, err)
 		default:
-			earlier++
+			refusedEarlier++
 		}
 	}
-	if last["azure-snp"] < 3 || last["azure-tdx"] == 0 || earlier < 10 {
-		t.Fatalf("the last check refuses %v, want at least 3 for SEV-SNP and 1 for TDX; earlier checks refuse %d, want at least 10", last, earlier)
+	if refusedAtLastCheck["azure-snp"] < 3 || refusedAtLastCheck["azure-tdx"] == 0 || refusedEarlier < 10 {
+		t.Fatalf("the last check refuses %v, want at least 3 for SEV-SNP and 1 for TDX; earlier checks refuse %d, want at least 10", refusedAtLastCheck, refusedEarlier)
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
 
 // addUnderAMDRoot adds evidence that is verified under the given root in place of AMD's. Package snp gives the expected verdict, which is
 // also returned.
-func (q *questions) askBelow(t *testing.T, name string, root, evidence []byte, part map[string][]byte, at time.Time) error {
+func (q *evidenceCases) addUnderAMDRoot(t *testing.T, name string, root, evidence []byte, part map[string][]byte, at time.Time) error {
 	t.Helper()
 	certificate, err := x509.ParseCertificate(root)
 	if err != nil {
@@ -287,9 +287,9 @@ func (q *questions) askBelow(t *testing.T, name string, root, evidence []byte, p
 		_, err = v.Verify(report, snp.Endorsement{Leaf: part["leaf"], Issuer: part["intermediate"], CRL: part["crl"]}, at, 0)
 	}
 	intel := attest.IntelRoot().ID()
-	q.Questions = append(q.Questions, question{
-		Name: name, Quote: q.content(evidence), At: at.UnixMilli(), Root: hex.EncodeToString(intel[:]), Collateral: map[string]int{"amdCRL": q.content(part["crl"])},
-		Roots: map[string]int{product: q.content(key.N.Bytes())}, Accepted: err == nil, Code: refusalCode(err),
+	q.Cases = append(q.Cases, evidenceCase{
+		Name: name, Quote: q.addContent(evidence), At: at.UnixMilli(), Root: hex.EncodeToString(intel[:]), Collateral: map[string]int{"amdCRL": q.addContent(part["crl"])},
+		Roots: map[string]int{product: q.addContent(key.N.Bytes())}, Accepted: err == nil, Code: refusalCode(err),
 	})
 	return err
 }

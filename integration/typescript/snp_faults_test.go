@@ -24,7 +24,7 @@ import (
 
 // snpForger stands in for AMD's PKI under a test root, which its verifier trusts. It puts valid signatures on faulty SEV-SNP evidence. Its
 // keys are the root (ARK), the issuer (ASK), and the chip's key in the leaf certificate (VCEK).
-type guestForger struct {
+type snpForger struct {
 	verifier *attest.Verifier
 	root     *ecdsa.PrivateKey
 	issuer   *ecdsa.PrivateKey
@@ -33,18 +33,18 @@ type guestForger struct {
 
 // snpForgery has optional hooks that change evidence. All but afterSigning run before their part is signed. The zero value gives valid
 // evidence of a Genoa machine.
-type guestForgery struct {
-	report    func(r *snp.Report)
-	cert      func(who string, c *x509.Certificate) // the role is "root", "issuer" or "leaf"
-	public    func(who string) any                  // returns another public key for the role's certificate, or nil
-	extension map[string]any                        // replaces AMD's extensions in the leaf, by the end of their OID; nil removes one
-	list      func(root *x509.Certificate, l *x509.RevocationList)
-	finished  func(report []byte, parts [][]byte, c *attest.Collateral) []byte
+type snpForgery struct {
+	report       func(r *snp.Report)
+	cert         func(role string, c *x509.Certificate) // the role is "root", "issuer" or "leaf"
+	public       func(role string) any                  // returns another public key for the role's certificate, or nil
+	extension    map[string]any                         // replaces AMD's extensions in the leaf, by the end of their OID; nil removes one
+	crl          func(root *x509.Certificate, l *x509.RevocationList)
+	afterSigning func(report []byte, parts [][]byte, c *attest.Collateral) []byte
 }
 
-func newGuestForger(t *testing.T) *guestForger {
+func newSNPForger(t *testing.T) *snpForger {
 	t.Helper()
-	f := new(guestForger)
+	f := new(snpForger)
 	for key, curve := range map[**ecdsa.PrivateKey]elliptic.Curve{&f.root: elliptic.P256(), &f.issuer: elliptic.P256(), &f.chip: elliptic.P384()} {
 		var err error
 		if *key, err = ecdsa.GenerateKey(curve, rand.Reader); err != nil {
@@ -59,7 +59,7 @@ func newGuestForger(t *testing.T) *guestForger {
 }
 
 // makeEvidence returns a signed report with its certificates, and the CRL, with the change applied.
-func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.Collateral) {
+func (f *snpForger) makeEvidence(t *testing.T, change snpForgery) ([]byte, *attest.Collateral) {
 	t.Helper()
 	must := func(raw []byte, err error) []byte {
 		t.Helper()
@@ -68,22 +68,22 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 		}
 		return raw
 	}
-	template := func(who, name string) *x509.Certificate {
+	template := func(role, name string) *x509.Certificate {
 		c := &x509.Certificate{
 			SerialNumber: big.NewInt(5), Subject: pkix.Name{CommonName: name}, NotBefore: forgedAt.AddDate(-1, 0, 0), NotAfter: forgedAt.AddDate(1, 0, 0),
-			BasicConstraintsValid: true, IsCA: who != "leaf", KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+			BasicConstraintsValid: true, IsCA: role != "leaf", KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		}
-		if who == "root" {
+		if role == "root" {
 			c.SubjectKeyId = must(f.root.PublicKey.Bytes())
 		}
 		if change.cert != nil {
-			change.cert(who, c)
+			change.cert(role, c)
 		}
 		return c
 	}
-	public := func(who string, key any) any {
+	public := func(role string, key any) any {
 		if change.public != nil {
-			if other := change.public(who); other != nil {
+			if other := change.public(role); other != nil {
 				return other
 			}
 		}
@@ -113,8 +113,8 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 	issuerDER := must(x509.CreateCertificate(rand.Reader, issuer, root, public("issuer", &f.issuer.PublicKey), f.root))
 	leafDER := must(x509.CreateCertificate(rand.Reader, leaf, issuer, public("leaf", &f.chip.PublicKey), f.issuer))
 	list := &x509.RevocationList{Number: big.NewInt(3), ThisUpdate: forgedAt.AddDate(0, -1, 0), NextUpdate: forgedAt.AddDate(0, 1, 0)}
-	if change.list != nil {
-		change.list(root, list)
+	if change.crl != nil {
+		change.crl(root, list)
 	}
 	c := &attest.Collateral{AMDCRL: must(x509.CreateRevocationList(rand.Reader, list, root, f.root))}
 
@@ -135,8 +135,8 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 	x.FillBytes(r.R[:])
 	y.FillBytes(r.S[:])
 	report := r.Append(nil)
-	if change.finished != nil {
-		return change.finished(report, [][]byte{leafDER, issuerDER}, c), c
+	if change.afterSigning != nil {
+		return change.afterSigning(report, [][]byte{leafDER, issuerDER}, c), c
 	}
 	evidence, _ := attest.SNPEvidence(report, leafDER, issuerDER) // malformed evidence is a case too, which both verifiers must refuse
 	return evidence, c
@@ -144,54 +144,54 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 
 // snpFaults returns a case for each reason to refuse SEV-SNP evidence. Names that begin with "good: " mark unusual evidence that must be
 // accepted.
-func guestFaults(t *testing.T) map[string]guestForgery {
+func snpFaults(t *testing.T) map[string]snpForgery {
 	t.Helper()
-	stranger, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
+	otherKey, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	report := func(change func(*snp.Report)) guestForgery { return guestForgery{report: change} }
-	cert := func(of string, change func(*x509.Certificate)) guestForgery {
-		return guestForgery{cert: func(who string, c *x509.Certificate) {
-			if who == of {
+	report := func(change func(*snp.Report)) snpForgery { return snpForgery{report: change} }
+	cert := func(of string, change func(*x509.Certificate)) snpForgery {
+		return snpForgery{cert: func(role string, c *x509.Certificate) {
+			if role == of {
 				change(c)
 			}
 		}}
 	}
-	named := func(of, name string) guestForgery {
+	named := func(of, name string) snpForgery {
 		return cert(of, func(c *x509.Certificate) { c.Subject.CommonName = name })
 	}
-	extension := func(name string, value any) guestForgery {
-		return guestForgery{extension: map[string]any{name: value}}
+	extension := func(name string, value any) snpForgery {
+		return snpForgery{extension: map[string]any{name: value}}
 	}
-	list := func(change func(*x509.RevocationList)) guestForgery {
-		return guestForgery{list: func(_ *x509.Certificate, l *x509.RevocationList) { change(l) }}
+	list := func(change func(*x509.RevocationList)) snpForgery {
+		return snpForgery{crl: func(_ *x509.Certificate, l *x509.RevocationList) { change(l) }}
 	}
-	finished := func(change func(raw []byte) []byte) guestForgery {
-		return guestForgery{finished: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
+	afterSigning := func(change func(raw []byte) []byte) snpForgery {
+		return snpForgery{afterSigning: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
 			raw, _ := attest.SNPEvidence(report, parts[0], parts[1])
 			return change(raw)
 		}}
 	}
 	vlek := map[string]any{"4": nil, "5": "Cloud"}
-	return map[string]guestForgery{
-		"good: nothing":         {},
+	return map[string]snpForgery{
+		"good: unchanged":       {},
 		"good: a masked chip":   report(func(r *snp.Report) { r.ChipID, r.MaskChipKey = snp.ChipID{}, true }),
 		"good: version 2":       report(func(r *snp.Report) { r.Version, r.CPU = 2, nil }),
 		"good: version 5":       report(func(r *snp.Report) { r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
 		"good: version 6":       report(func(r *snp.Report) { r.Version, r.Mitigations = 6, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
-		"good: all of a policy": report(func(r *snp.Report) { r.Policy, r.PlatformInfo, r.VMPL = 1<<26-1, 1<<64-1, 3 }),
+		"good: all policy bits": report(func(r *snp.Report) { r.Policy, r.PlatformInfo, r.VMPL = 1<<26-1, 1<<64-1, 3 }),
 		"good: signed launch": report(func(r *snp.Report) {
 			r.IDKeyDigest, r.AuthorKeyDigest, r.AuthorKeyEnabled = [48]byte{7}, [48]byte{8}, true
 		}),
-		"good: old launch":          report(func(r *snp.Report) { r.LaunchTCB[6] = 1 }),
-		"good: can go back":         report(func(r *snp.Report) { r.CommittedTCB[7] = 1 }),
-		"good: an unknown stepping": report(func(r *snp.Report) { r.CPU.Stepping = 9 }),
-		"good: Siena":               report(func(r *snp.Report) { r.CPU.Model, r.CPU.Stepping = 0xA0, 2 }),
+		"good: old launch":             report(func(r *snp.Report) { r.LaunchTCB[6] = 1 }),
+		"good: old committed firmware": report(func(r *snp.Report) { r.CommittedTCB[7] = 1 }),
+		"good: an unknown stepping":    report(func(r *snp.Report) { r.CPU.Stepping = 9 }),
+		"good: Siena":                  report(func(r *snp.Report) { r.CPU.Model, r.CPU.Stepping = 0xA0, 2 }),
 		"good: a cloud's key": {
 			extension: vlek, report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} },
-			cert: func(who string, c *x509.Certificate) {
-				if who == "issuer" {
+			cert: func(role string, c *x509.Certificate) {
+				if role == "issuer" {
 					c.Subject.CommonName = "SEV-VLEK-Genoa"
 				}
 			},
@@ -208,15 +208,15 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		"another chip":                             report(func(r *snp.Report) { r.ChipID[9]++ }),
 		"another processor":                        report(func(r *snp.Report) { r.CPU.Model = 1 }),
 		"an unknown processor":                     report(func(r *snp.Report) { r.CPU.Family = 0x17 }),
-		"a stranger's key":                         {public: func(who string) any { return map[string]any{"leaf": &stranger.PublicKey}[who] }},
-		"a stranger between":                       {public: func(who string) any { return map[string]any{"issuer": &stranger.PublicKey}[who] }},
-		"no authority":                             cert("issuer", func(c *x509.Certificate) { c.IsCA = false }),
-		"another name between":                     named("issuer", "SEV-Milan"),
+		"another key in the leaf":                  {public: func(role string) any { return map[string]any{"leaf": &otherKey.PublicKey}[role] }},
+		"another key in the issuer":                {public: func(role string) any { return map[string]any{"issuer": &otherKey.PublicKey}[role] }},
+		"an issuer that is not a CA":               cert("issuer", func(c *x509.Certificate) { c.IsCA = false }),
+		"another issuer name":                      named("issuer", "SEV-Milan"),
 		"another root's name":                      named("root", "ARK-Rome"),
 		"another product's root":                   named("root", "ARK-Milan"),
-		"an old issuer":                            cert("issuer", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an expired issuer":                        cert("issuer", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
 		"an early issuer":                          cert("issuer", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
-		"an old key":                               cert("leaf", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an expired key":                           cert("leaf", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
 		"an early key":                             cert("leaf", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
 		"another structure":                        extension("1", 1),
 		"another product":                          extension("2", "Milan-B0"),
@@ -226,27 +226,27 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		"a large version":                          extension("3.3", 256),
 		"a small chip":                             extension("4", []byte{1, 2, 3}),
 		"chip and cloud":                           extension("5", "Cloud"),
-		"neither":                                  extension("4", nil),
+		"neither chip nor cloud ID":                extension("4", nil),
 		"revoked": list(func(l *x509.RevocationList) {
 			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(5), RevocationTime: forgedAt}}
 		}),
-		"an old list":        list(func(l *x509.RevocationList) { l.NextUpdate = forgedAt.Add(-time.Second) }),
-		"a list of tomorrow": list(func(l *x509.RevocationList) { l.ThisUpdate = forgedAt.Add(time.Second) }),
+		"an expired CRL":              list(func(l *x509.RevocationList) { l.NextUpdate = forgedAt.Add(-time.Second) }),
+		"a CRL that is not yet valid": list(func(l *x509.RevocationList) { l.ThisUpdate = forgedAt.Add(time.Second) }),
 		"good: another is revoked": list(func(l *x509.RevocationList) {
 			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(6), RevocationTime: forgedAt}}
 		}),
-		"another's list":        {list: func(root *x509.Certificate, _ *x509.RevocationList) { root.Subject.CommonName = "ARK-Milan" }},
-		"truncated":             finished(func(raw []byte) []byte { return raw[:len(raw)-1] }),
-		"behind the end":        finished(func(raw []byte) []byte { return append(raw, 0) }),
-		"a fourth part":         finished(func(raw []byte) []byte { return append(raw, 0, 0, 0, 0) }),
-		"another kind":          finished(func(raw []byte) []byte { raw[21] = 9; return raw }),
-		"a reserved byte":       finished(func(raw []byte) []byte { raw[22+4+0x4D] = 1; return raw }),
-		"a changed measurement": finished(func(raw []byte) []byte { raw[22+4+0x90]++; return raw }),
-		"a changed signature":   finished(func(raw []byte) []byte { raw[22+4+0x2A0]++; return raw }),
-		"a long signature":      finished(func(raw []byte) []byte { raw[22+4+0x2A0+48] = 1; return raw }),
-		"the envelope alone":    finished(func(raw []byte) []byte { return raw[:21] }),
-		"too much":              finished(func(raw []byte) []byte { return append(raw, make([]byte, attest.MaxQuote)...) }),
-		"a large certificate": {finished: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
+		"the CRL of another product": {crl: func(root *x509.Certificate, _ *x509.RevocationList) { root.Subject.CommonName = "ARK-Milan" }},
+		"truncated":                  afterSigning(func(raw []byte) []byte { return raw[:len(raw)-1] }),
+		"a trailing byte":            afterSigning(func(raw []byte) []byte { return append(raw, 0) }),
+		"a fourth part":              afterSigning(func(raw []byte) []byte { return append(raw, 0, 0, 0, 0) }),
+		"another kind":               afterSigning(func(raw []byte) []byte { raw[21] = 9; return raw }),
+		"a reserved byte":            afterSigning(func(raw []byte) []byte { raw[22+4+0x4D] = 1; return raw }),
+		"a changed measurement":      afterSigning(func(raw []byte) []byte { raw[22+4+0x90]++; return raw }),
+		"a changed signature":        afterSigning(func(raw []byte) []byte { raw[22+4+0x2A0]++; return raw }),
+		"a long signature":           afterSigning(func(raw []byte) []byte { raw[22+4+0x2A0+48] = 1; return raw }),
+		"the envelope alone":         afterSigning(func(raw []byte) []byte { return raw[:21] }),
+		"too large":                  afterSigning(func(raw []byte) []byte { return append(raw, make([]byte, attest.MaxQuote)...) }),
+		"a large certificate": {afterSigning: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
 			raw, _ := attest.SNPEvidence(report, append(parts[0], make([]byte, snp.MaxCertificate)...), parts[1])
 			return raw
 		}},
@@ -254,7 +254,7 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 }
 
 // snpMachine returns the changes that give valid evidence for the given processor and firmware.
-func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) guestForgery {
+func snpMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) snpForgery {
 	chip := [64]byte{1, 2, 3}
 	structure := 0
 	name := string(product)
@@ -262,7 +262,7 @@ func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) gue
 	if product == snp.Turin {
 		id, structure = chip[:8], 1
 	}
-	return guestForgery{
+	return snpForgery{
 		extension: map[string]any{
 			"1":   structure,
 			"2":   name + "-B0",
@@ -273,8 +273,8 @@ func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) gue
 			"3.8": int(firmware.Microcode),
 			"3.9": int(firmware.FMC),
 		},
-		cert: func(who string, c *x509.Certificate) {
-			c.Subject.CommonName = map[string]string{"root": "ARK-" + name, "issuer": "SEV-" + name, "leaf": "SEV-VCEK"}[who]
+		cert: func(role string, c *x509.Certificate) {
+			c.Subject.CommonName = map[string]string{"root": "ARK-" + name, "issuer": "SEV-" + name, "leaf": "SEV-VCEK"}[role]
 		},
 		report: func(r *snp.Report) {
 			r.CPU, r.ReportedTCB = &cpu, firmware.TCB(product)
@@ -285,8 +285,8 @@ func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) gue
 
 // snpMachines returns three cases for each processor: the minimum firmware that is up to date ("least"), and that firmware with the SNP or
 // microcode version lowered by one. All are accepted, and their claims have the TCB status.
-func guestMachines() map[string]guestForgery {
-	all := map[string]guestForgery{}
+func snpMachines() map[string]snpForgery {
+	all := map[string]snpForgery{}
 	for product, cpus := range map[snp.Product][]snp.CPU{
 		snp.Milan: {{Family: 0x19, Model: 1, Stepping: 0}, {Family: 0x19, Model: 1, Stepping: 1}, {Family: 0x19, Model: 1, Stepping: 2}},
 		snp.Genoa: {{Family: 0x19, Model: 0x11, Stepping: 0}, {Family: 0x19, Model: 0x11, Stepping: 1}, {Family: 0x19, Model: 0x11, Stepping: 2}, {Family: 0x19, Model: 0xA0, Stepping: 2}},
@@ -299,7 +299,7 @@ func guestMachines() map[string]guestForgery {
 			older.SNP--
 			olderCode.Microcode--
 			for what, firmware := range map[string]snp.Components{"least": least, "older": older, "older microcode": olderCode} {
-				all[fmt.Sprintf("good: %s %v, %s", product, cpu, what)] = guestMachine(product, cpu, firmware)
+				all[fmt.Sprintf("good: %s %v, %s", product, cpu, what)] = snpMachine(product, cpu, firmware)
 			}
 		}
 	}
@@ -308,11 +308,11 @@ func guestMachines() map[string]guestForgery {
 
 // addDeadlineCases adds each machine one second before, and exactly at, each time from which more of AMD's security bulletins are enforced.
 // Machines with the minimum firmware also appear in variants, such as with one mitigation missing.
-func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
+func addDeadlineCases(t *testing.T, f *snpForger, q *evidenceCases) {
 	t.Helper()
 	deadlines := snp.Deadlines(time.Time{})
-	machines := guestMachines()
-	for name, machine := range guestMachines() {
+	machines := snpMachines()
+	for name, machine := range snpMachines() {
 		if !strings.HasSuffix(name, "least") {
 			continue
 		}
@@ -332,18 +332,18 @@ func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
 	for name, machine := range machines {
 		for _, deadline := range deadlines {
 			later := machine
-			later.cert = func(who string, c *x509.Certificate) {
-				machine.cert(who, c)
+			later.cert = func(role string, c *x509.Certificate) {
+				machine.cert(role, c)
 				c.NotAfter = deadline.Add(time.Hour)
 			}
-			later.list = func(_ *x509.Certificate, l *x509.RevocationList) { l.NextUpdate = deadline.Add(time.Hour) }
+			later.crl = func(_ *x509.Certificate, l *x509.RevocationList) { l.NextUpdate = deadline.Add(time.Hour) }
 			later.report = func(r *snp.Report) {
 				r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 3, Current: 3}
 				machine.report(r)
 			}
-			evidence, c := f.make(t, later)
+			evidence, c := f.makeEvidence(t, later)
 			for _, at := range []time.Time{deadline.Add(-time.Second), deadline} {
-				if _, err := q.ask(f.verifier, fmt.Sprintf("%s, at %s", name, at), evidence, c, at); err != nil {
+				if _, err := q.verifyAndAdd(f.verifier, fmt.Sprintf("%s, at %s", name, at), evidence, c, at); err != nil {
 					t.Errorf("verify %s at %s in Go: %v", name, at, err)
 				}
 			}
@@ -357,30 +357,30 @@ func TestTypeScriptClientGuests(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	browsertest.NeedPackages(t)
-	f, q := newGuestForger(t), new(questions)
+	f, q := newSNPForger(t), new(evidenceCases)
 	stages := map[attest.Stage]int{}
-	cases := guestFaults(t)
-	maps.Copy(cases, guestMachines())
+	cases := snpFaults(t)
+	maps.Copy(cases, snpMachines())
 	for name, change := range cases {
-		evidence, c := f.make(t, change)
-		_, err := q.ask(f.verifier, name, evidence, c, forgedAt)
-		if stage := q.Questions[len(q.Questions)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
+		evidence, c := f.makeEvidence(t, change)
+		_, err := q.verifyAndAdd(f.verifier, name, evidence, c, forgedAt)
+		if stage := q.Cases[len(q.Cases)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
 			t.Errorf("%s: Go ends at stage %q with error %v, want it to accept exactly the good cases", name, stage, err)
 		} else {
 			stages[stage]++
 		}
 	}
-	askAroundDeadlines(t, f, q)
+	addDeadlineCases(t, f, q)
 	intel := newForger(t)
-	evidence, list := f.make(t, guestForgery{})
-	quote, c := intel.make(t, forgery{})
-	if _, err := q.ask(f.verifier, "Intel's collateral", evidence, c, forgedAt); err == nil {
+	evidence, list := f.makeEvidence(t, snpForgery{})
+	quote, c := intel.makeEvidence(t, forgery{})
+	if _, err := q.verifyAndAdd(f.verifier, "Intel's collateral", evidence, c, forgedAt); err == nil {
 		t.Error("Go accepts AMD evidence with Intel's collateral, want a refusal")
 	}
-	if _, err := q.ask(intel.verifier, "AMD's collateral", quote, list, forgedAt); err == nil {
+	if _, err := q.verifyAndAdd(intel.verifier, "AMD's collateral", quote, list, forgedAt); err == nil {
 		t.Error("Go accepts Intel evidence with AMD's collateral, want a refusal")
 	}
-	if _, err := q.ask(newGuestForger(t).verifier, "another root", evidence, list, forgedAt); err == nil {
+	if _, err := q.verifyAndAdd(newSNPForger(t).verifier, "another root", evidence, list, forgedAt); err == nil {
 		t.Error("Go accepts evidence under another root, want a refusal")
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "revocation", "signature"} {
@@ -388,5 +388,5 @@ func TestTypeScriptClientGuests(t *testing.T) {
 			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
-	q.compare(t)
+	q.compareWithClient(t)
 }
