@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// fakeProgram answers as a program does that hides the command 'old' and the flags --counter and --quiet.
-func fakeProgram(words ...string) (string, error) {
+// runFakeProgram returns the output of a program whose help hides the command 'old' and the flags --counter and --quiet.
+func runFakeProgram(words ...string) (string, error) {
 	const rootHelp = "Usage:\n  tool [command]\n\nAvailable Commands:\n\n Usual:\n  show   Show it\n"
 	const showHelp = "Usage:\n  tool show [DIR] NAME [flags]\n\nFlags:\n      --new uint   a number\n\nSimulator Flags:\n      --sim file   a world\n"
 	switch strings.Join(words, " ") {
@@ -24,10 +24,11 @@ func fakeProgram(words ...string) (string, error) {
 	return "", errors.New("unknown flag or program")
 }
 
+// A released command or flag that the help hides must still be listed. One that was removed, or takes other arguments now, must not.
 func TestHiddenSpellingsAreFoundAndRemovedOnesAreNot(t *testing.T) {
 	hidden := []string{"tool old takes 0", "tool old --all", "tool old -a", "tool show --counter VALUE", "tool show --quiet"}
 	shown := []string{"tool show takes 1", "tool show takes 2", "tool show --new VALUE", "tool show --sim VALUE"}
-	gone := []string{
+	removed := []string{
 		"tool gone takes 0", "tool gone --all", "tool sho takes 1", "other takes 0",
 		"tool show --gone", "tool show --gone VALUE", "tool old --gone",
 		"tool show --counter", "tool show --quiet VALUE", "tool show takes 0", "tool show takes 3",
@@ -35,12 +36,12 @@ func TestHiddenSpellingsAreFoundAndRemovedOnesAreNot(t *testing.T) {
 	want := slices.Sorted(slices.Values(slices.Concat(hidden, shown)))
 
 	// The second round begins with the result of the first, as the check does after a release has been recorded.
-	released := slices.Concat(hidden, gone)
+	released := slices.Concat(hidden, removed)
 	for range 2 {
-		got, err := listCommands(fakeProgram, []string{"tool"}, released)
+		got, err := listCommands(runFakeProgram, []string{"tool"}, released)
 		slices.Sort(got)
 		if err != nil || !slices.Equal(got, want) {
-			t.Fatalf("got %q, %v\nwant %q", got, err, want)
+			t.Fatalf("listed commands = %q (error: %v)\nwant %q", got, err, want)
 		}
 		released = got
 	}

@@ -21,7 +21,7 @@ func writeTestFile(t *testing.T, name, content string) {
 	}
 }
 
-// recordTwoReleases saves the release "old", which has a folder, and the release "new". It returns the checker of a later run.
+// recordTwoReleases saves the release "old" as a folder, and the release "new" as an archive. It returns the checker of a later run.
 func recordTwoReleases(t *testing.T) *checker {
 	t.Helper()
 	c := &checker{root: t.TempDir(), here: t.TempDir(), tmp: t.TempDir()}
@@ -67,6 +67,7 @@ func TestLaterRunReadsArchivesAndFolders(t *testing.T) {
 	}
 }
 
+// Otherwise the check would assume that the release stored nothing, and pass.
 func TestMissingOrTruncatedArchiveIsAnError(t *testing.T) {
 	for name, damage := range map[string]func(string) error{
 		"missing":   os.Remove,
