@@ -22,21 +22,35 @@ const (
 )
 
 // recordCompose locks the Compose file in _compose against a fake registry.
-func (c *checker) recordCompose(dir string) error {
-	s, err := c.newSite(filepath.Join(c.here, "_compose"))
+func (s *site) recordCompose(dir string) error {
+	contents, err := s.addComposeFiles("_compose")
 	if err != nil {
 		return err
 	}
+	return s.keepComposeFolder(contents, dir)
+}
+
+// addComposeFiles copies a folder of this suite into the site, and locks the result. It returns the output of 'guest check'.
+func (s *site) addComposeFiles(folder string, flags ...string) (map[string]any, error) {
+	if err := errors.Join(copyTree(s.dir, filepath.Join(s.c.here, folder)), s.mapPorts(s.ports)); err != nil {
+		return nil, err
+	}
+	return s.lockAsAuthor(flags...)
+}
+
+// lockAsAuthor runs 'guest check' with the author's variables, and with a registry that has the images.
+func (s *site) lockAsAuthor(flags ...string) (map[string]any, error) {
 	images := registry{}
 	if err := images.addImage("1.0"); err != nil {
-		return err
+		return nil, err
 	}
-	contents, err := s.checkGuest(images, "TAG=1.0", "HTTPS_PORT=8443")
-	if err != nil {
-		return err
-	}
-	// Without the author's env file and variables, a later build must take their names and the public values from the lock file.
-	return errors.Join(s.remove("web.env"), s.keep(contents, dir))
+	return s.checkGuest(images, []string{"TAG=1.0", "HTTPS_PORT=8443"}, flags...)
+}
+
+// keepComposeFolder stores the site without its env files, so that a later build must take their names from the lock file.
+func (s *site) keepComposeFolder(contents map[string]any, dir string) error {
+	delete(contents, "weakenings") // sentences, whose wording may change
+	return errors.Join(s.remove("*.env"), s.keep(contents, dir))
 }
 
 // compareLock checks the stored folder while the registry has no images. The lock file must still count as up to date.
@@ -49,7 +63,7 @@ func (s *site) compareLock() error {
 	if err != nil {
 		return err
 	}
-	got, err := s.checkGuest(registry{})
+	got, err := s.checkGuest(registry{}, nil)
 	if err != nil {
 		return err
 	}
@@ -67,7 +81,7 @@ func (s *site) compareLock() error {
 }
 
 // checkGuest serves a registry, and runs 'claviger guest check' without the user's variables, cache and registry logins.
-func (s *site) checkGuest(images registry, variables ...string) (contents map[string]any, _ error) {
+func (s *site) checkGuest(images registry, variables []string, flags ...string) (contents map[string]any, _ error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:"+s.ports["7400"])
 	if err != nil {
 		return nil, err
@@ -78,7 +92,7 @@ func (s *site) checkGuest(images registry, variables ...string) (contents map[st
 
 	args := append([]string{"-i", "HOME=" + s.dir, "XDG_CACHE_HOME=" + s.path("cache")}, variables...)
 	args = append(args, filepath.Join(s.bin, "claviger"), "--json", "guest", "check")
-	out, err := s.c.output(s.dir, nil, "env", args...)
+	out, err := s.c.output(s.dir, nil, "env", append(args, flags...)...)
 	if err != nil {
 		return nil, err
 	}

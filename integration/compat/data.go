@@ -107,13 +107,23 @@ func (c *checker) checkRelease(release string, newest bool) {
 	if stored(composeFolder) {
 		item("Compose file and compose.lock", func() []string { return one(c.onCopy(filepath.Join(dir, composeFolder), (*site).compareLock)) })
 	}
+	if stored(mergedFolder) {
+		merged := filepath.Join(dir, mergedFolder)
+		item("merged Compose files", func() []string { return one(c.onCopy(merged, (*site).compareLock)) })
+		item("Compose profiles from development", func() []string { return one(c.onCopy(merged, (*site).checkDevelopmentLock)) })
+	}
+	if stored(outdatedFolder) {
+		item("snapshot records and outdated disks", func() []string {
+			return one(c.onCopy(filepath.Join(dir, outdatedFolder), (*site).restoreOutdatedDisks))
+		})
+	}
 	for _, kind := range []string{"file", "remote", "bolt"} {
 		c.checkCluster(filepath.Join(dir, kind), "data "+release+" cluster with archive: "+kind, newest)
 	}
 	for _, more := range []struct{ dir, what string }{
 		{devFolder, "folder of claviger dev"}, {"snapshot", "cluster with a snapshot"}, {"backups", "backups of files"}, {postgresFolder, "PostgreSQL"},
 		{"recovered", "cluster that was recovered before"}, {"rotated", "rotated stores"}, {"disabled", "disabled version, handovers and AWS"},
-		{secondRootFolder, "rotation after a recovery"},
+		{secondRootFolder, "rotation after a recovery"}, {pinnedFolder, "pin and sealed data"}, {adminAPIFolder, "claviger api"},
 	} {
 		switch name := "data " + release + " " + more.what; {
 		case !stored(more.dir) || !c.wants(name):
@@ -176,6 +186,9 @@ func (c *checker) checkCluster(dir, name string, newest bool) {
 	}
 	c.checkReadings(s, name, want.Readings, false)
 	c.checkBackups(s, name, want.Backups)
+	if filepath.Base(dir) == adminAPIFolder {
+		c.item(name+": routes and error codes", func() []string { return one(s.callAdminRoutes()) })
+	}
 	if ask := s.routes(&want); newest && ask != nil {
 		c.item("http servers answer, "+want.Archive, func() []string { return one(ask()) })
 	}
@@ -285,12 +298,27 @@ func (s *site) foundAgain() error {
 	if err := s.found(); err != nil {
 		return err
 	}
-	_, err := s.key("derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256")
-	return errors.Join(err, // and commands that read nothing stored, for their fields
+	return errors.Join(s.useReleaseQuota(), // and commands that read nothing stored, for their fields
 		s.claviger(nil, "cluster", "may-stop", "c", "--wait", "--sim", "world.json"),
 		s.claviger(nil, append([]string{"here", "--sim", "world.json"}, on("snp")...)...),
 		s.claviger(nil, "version"),
 	)
+}
+
+// useReleaseQuota obtains a key, and waits until 'cluster status' counts it in release_use. That field vanishes when the quota has
+// refilled, which takes at most a second by default. With ten key releases a day, it takes over two hours.
+func (s *site) useReleaseQuota() error {
+	lowerQuotas := []string{"cluster", "quotas", "--machine", "10", "--binding", "10", "--constraints", "10"}
+	if err := s.claviger(nil, signed(lowerQuotas, "operator.key")...); err != nil {
+		return err
+	}
+	if _, err := s.key("derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"); err != nil {
+		return err
+	}
+	return s.until("cluster status has release_use", "a", func() bool {
+		status, err := s.ask("cluster", "status", "--sim", "world.json")
+		return err == nil && status["release_use"] != nil
+	})
 }
 
 // found starts three nodes of a new cluster and waits until all of them vote.

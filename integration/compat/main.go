@@ -36,7 +36,7 @@ type checker struct {
 	only     *regexp.Regexp // the parts to check; nil is all
 	accepted map[string]bool
 	seen     map[string]bool // JSON fields that commands have printed
-	routes   []string        // what the servers of the newest release's cluster answered
+	routes   []string        // what servers have answered, as lines of http.txt
 	out      io.Writer       // for the lines of the items
 	passed   int
 	failed   int

@@ -63,6 +63,7 @@ func (c *checker) record(release string) error {
 	}
 	// What commands and servers answer is what they answer to the check itself.
 	clear(c.seen)
+	c.routes = nil
 	c.checkRelease(release, true)
 	if c.failed > 0 {
 		return errors.New("the release does not open what it has just stored")
@@ -94,9 +95,11 @@ func (c *checker) noLocalPaths(dir string) error {
 }
 
 // byChance matches fields that one run has and the next one lacks: those about the calls of the last moments, about days that are ahead,
-// about a node that has not answered in time, and about an agent that is still starting.
+// about a node that has not answered in time, about an agent that is still starting, and about a quota that refills within a second.
 var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[)|^claviger cluster status: (next_evaluations|firmware_risk\.uncounted)` +
-	`|^claviger agent --audit-file: (error|response\.cached) `)
+	`|^claviger agent --audit-file: (error|response\.cached) ` +
+	`|^GET /v1/cluster 200 release_use` +
+	`|^\w+ api:\S+ \d+ (warnings\[|loses_incomplete|gaps\[\]\.(node|until|first_time) )`)
 
 // addLines writes a listing with what it had: some answers come with data of earlier releases only.
 func (c *checker) addLines(file, about string, lines []string) error {
@@ -129,30 +132,33 @@ func (c *checker) recordData(dir string) error {
 			return err
 		}
 	}
-	if err := c.recordCompose(filepath.Join(dir, composeFolder)); err != nil {
-		return fmt.Errorf("the Compose folder: %w", err)
-	}
 	if err := c.recordDev(filepath.Join(dir, devFolder)); err != nil {
 		return fmt.Errorf("claviger dev: %w", err)
 	}
-	return c.recordClusters(dir)
+	return c.recordFolders(dir)
 }
 
-// recordClusters records the wanted clusters that dir does not have yet.
-func (c *checker) recordClusters(dir string) error {
-	for _, kind := range []string{restoredFolder, "disabled", "recovered", "rotated", "bolt", "file", "remote", "backups", postgresFolder, "snapshot", secondRootFolder, operatorFolder} {
+// recordedFolders are the parts of a recording that -only can select.
+var recordedFolders = []string{
+	composeFolder, mergedFolder, restoredFolder, "disabled", "recovered", "rotated", "bolt", "file", "remote", "backups", postgresFolder,
+	"snapshot", secondRootFolder, operatorFolder, outdatedFolder, pinnedFolder, adminAPIFolder,
+}
+
+// recordFolders records the wanted folders that dir does not have yet.
+func (c *checker) recordFolders(dir string) error {
+	for _, kind := range recordedFolders {
 		if _, err := os.Stat(filepath.Join(dir, kind)); err == nil || !c.wants(kind) {
 			continue
 		}
-		if err := c.recordCluster(kind, dir); err != nil {
-			return fmt.Errorf("the cluster in %s: %w", kind, err)
+		if err := c.recordFolder(kind, dir); err != nil {
+			return fmt.Errorf("the folder %s: %w", kind, err)
 		}
 		fmt.Fprintln(c.out, "recorded", kind)
 	}
 	return nil
 }
 
-// recordMissing adds clusters to a release that is already recorded. The checkout must be at the commit of that release.
+// recordMissing adds folders to a release that is already recorded. The checkout must be at the commit of that release.
 func (c *checker) recordMissing(release string) error {
 	names, commits, err := c.releases()
 	if err != nil {
@@ -168,7 +174,7 @@ func (c *checker) recordMissing(release string) error {
 	if breaks := c.build(); len(breaks) > 0 {
 		return errors.New(breaks[0])
 	}
-	if err := c.recordClusters(c.recordingDir(release)); err != nil {
+	if err := c.recordFolders(c.recordingDir(release)); err != nil {
 		return err
 	}
 	return c.saveRecording(release)
@@ -194,19 +200,31 @@ func (c *checker) recordMemory(dir string) error {
 	})
 }
 
-// recordCluster founds a cluster, uses it, ends it, and keeps its files in a folder named kind. The archives are of that kind, or else files.
-func (c *checker) recordCluster(kind, dir string) error {
+// recordFolder records one of recordedFolders below dir.
+func (c *checker) recordFolder(kind, dir string) error {
 	s, err := c.newSite("")
 	if err != nil {
 		return err
 	}
 	defer s.stop(false)
-	if kind == operatorFolder {
-		return s.recordOperatorFolder(filepath.Join(dir, kind))
+	folder := filepath.Join(dir, kind)
+	switch kind {
+	case composeFolder:
+		return s.recordCompose(folder)
+	case mergedFolder:
+		return s.recordMergedCompose(folder)
+	case operatorFolder:
+		return s.recordOperatorFolder(folder)
+	case restoredFolder:
+		return s.recordRestoredFolder(folder)
+	case outdatedFolder:
+		return s.recordOutdatedDisks(folder)
 	}
-	if kind == restoredFolder {
-		return s.recordRestoredFolder(filepath.Join(dir, kind))
-	}
+	return s.recordCluster(kind, dir)
+}
+
+// recordCluster bootstraps a cluster, uses it, ends it, and keeps its files in a folder named kind. The archives are of that kind, or else files.
+func (s *site) recordCluster(kind, dir string) (err error) {
 	archive := "file"
 	if kind == "bolt" || kind == "remote" {
 		archive = kind
@@ -253,11 +271,17 @@ func (c *checker) recordCluster(kind, dir string) error {
 		err = s.rotateAfterRecovery(want)
 	case "rotated":
 		err = s.keepRotated(want)
+	case pinnedFolder:
+		err = s.recordSealedData(want)
+	case adminAPIFolder:
+		err = s.recordAdminAPI(want)
 	}
 	if err != nil {
 		return err
 	}
-	s.stop(kind != "bolt" && kind != "snapshot" && kind != "recovered")
+	// A node that loses power leaves padding at the end of its archive's last segment file.
+	losesPower := slices.Contains([]string{"bolt", "snapshot", "recovered", adminAPIFolder}, kind)
+	s.stop(!losesPower)
 	return s.keep(want, filepath.Join(dir, kind))
 }
 
@@ -343,79 +367,6 @@ func (s *site) countReleases(want *clusterCase) error {
 	err := s.claviger(&status, "cluster", "status", "--sim", "world.json")
 	want.Releases = status.Releases
 	return err
-}
-
-// useFunctions deploys the password manager and stores something with it.
-func (s *site) useFunctions(want *clusterCase, flags ...string) error {
-	if err := errors.Join(s.startFunctions(), s.claviger(nil, append([]string{"fn", "init", "passwords"}, flags...)...), s.mapPorts(s.ports)); err != nil {
-		return err
-	}
-	const token = `"my long token"`
-	if err := errors.Join(
-		s.claviger(nil, "fn", "deploy", "--dir", "passwords", "--sim", "world.json"),
-		s.call(nil, "add", token, `"example.org"`, `"ada"`, `"hunter2"`),
-		s.call(nil, "add", token, `"example.com"`, `"bob"`, `"12345"`),
-	); err != nil {
-		return err
-	}
-	for _, args := range [][]string{{"get", token, `"example.org"`}, {"get", token, `"example.com"`}, {"list", token}} {
-		var reply struct {
-			Value any `json:"value"`
-		}
-		if err := s.call(&reply, args...); err != nil {
-			return err
-		}
-		want.Calls = append(want.Calls, fnCall{args, reply.Value})
-	}
-	return os.Remove(s.path("passwords/.gitignore")) // it would keep the owner's key out of this folder
-}
-
-// useCallers deploys a project whose data its owner cannot read, with a schedule and with keys for its callers.
-func (s *site) useCallers(want *clusterCase, flags ...string) error {
-	var caller struct{ Key string }
-	if err := errors.Join(s.claviger(nil, append([]string{"fn", "init", "vault", "--data", "sealed"}, flags...)...), s.mapPorts(s.ports), s.claviger(&caller, "fn", "key", "acme", "--dir", "vault"),
-		os.Remove(s.path("vault/.gitignore"))); err != nil {
-		return err
-	}
-	project, err := os.ReadFile(s.path("vault/project.yaml"))
-	if err != nil {
-		return err
-	}
-	project = fmt.Appendf(project, "callers: [{name: acme, key: %s, functions: [add, get], per_minute: 600, at_once: 4, until: 2090-06-30}]\n"+
-		"schedules: [{cron: \"30 4 * * 1\", call: list, with: [nobody]}, {every: 1h, call: list, with: [nobody]}]\n"+
-		"limits: {memory: 64MiB, time: 5s, snapshot: 16MiB}\nfetch: [https://api.example.org]\nlogs: owner\n", caller.Key)
-	call := func(name string, args ...string) []string {
-		return append([]string{"fn", "call", "--dir", "vault", "--sim", "world.json", "--key", "vault/acme.key", name, `"my long token"`, `"example.org"`}, args...)
-	}
-	deploy := []string{"fn", "deploy", "--dir", "vault", "--sim", "world.json"}
-	if err := errors.Join(os.WriteFile(s.path("vault/project.yaml"), project, 0o600), s.claviger(nil, deploy...), s.claviger(nil, call("add", `"ada"`, `"hunter2"`)...)); err != nil {
-		return err
-	}
-	const of = "functions with callers, schedules and sealed data"
-	if err := s.remember(want, of, []string{"value"}, call("get")...); err != nil {
-		return err
-	}
-	get := want.Readings[len(want.Readings)-1]
-	want.Readings = append(want.Readings, reading{Of: of, Args: deploy}, get, reading{Of: of, Args: []string{"fn", "list", "--dir", "vault", "--sim", "world.json"}})
-	return s.remember(want, of, []string{"entries"}, "fn", "logs", "--dir", "vault", "--sim", "world.json")
-}
-
-// useNoData deploys a project that stores nothing.
-func (s *site) useNoData(want *clusterCase) error {
-	if err := errors.Join(s.claviger(nil, "fn", "init", "sums"), s.mapPorts(s.ports), os.Remove(s.path("sums/.gitignore")), os.Remove(s.path("sums/index.test.js"))); err != nil {
-		return err
-	}
-	project, err := os.ReadFile(s.path("sums/project.yaml"))
-	if err != nil {
-		return err
-	}
-	project = append(regexp.MustCompile(`(?m)^data: .*\n`).ReplaceAll(project, nil), "data: none\n"...)
-	return errors.Join(
-		os.WriteFile(s.path("sums/project.yaml"), project, 0o600),
-		os.WriteFile(s.path("sums/index.js"), []byte("export const sum = (a, b) => a + b;\n"), 0o600),
-		s.claviger(nil, "fn", "deploy", "--dir", "sums", "--sim", "world.json"),
-		s.remember(want, "functions without data", []string{"value"}, "fn", "call", "--dir", "sums", "--sim", "world.json", "sum", "2", "3"),
-	)
 }
 
 // publishLog publishes the log of key releases.

@@ -16,13 +16,13 @@ const restoredFolder = "restored"
 // secondSnapshot matches the snapshot with which that restore has ended.
 const secondSnapshot = "production/snapshots/epoch-2-*.zip"
 
-// restoreCluster boots the nodes, and runs 'cluster restore'. It returns what the command says.
-func (s *site) restoreCluster(snapshot string) (map[string]any, error) {
+// restoreCluster boots the nodes, and runs 'cluster restore', with a snapshot or without. It returns what the command says.
+func (s *site) restoreCluster(snapshot ...string) (map[string]any, error) {
 	if err := s.bootNodes(); err != nil {
 		return nil, err
 	}
-	args := []string{"cluster", "restore", "production", snapshot, "--share-key", "share.key", "--yes", "--timeout", patience.String()}
-	return s.ask(signed(args, "operator.key")...)
+	args := []string{"cluster", "restore", "production", "--share-key", "share.key", "--yes", "--timeout", patience.String()}
+	return s.ask(signed(append(args, snapshot...), "operator.key")...)
 }
 
 // recordRestoredFolder keeps a cluster that was restored onto empty disks and repaired, and then lost power.
@@ -126,24 +126,35 @@ func (c *checker) checkRestoredFolder(dir, name string) {
 
 // restoreAgain restores a stored cluster with a snapshot that its folder has recorded, and compares the keys.
 func (s *site) restoreAgain(snapshotPattern string, losesEntries bool) (*clusterCase, error) {
-	want := new(clusterCase)
-	// With their new ports, the generated files would count as edited by hand.
-	if err := errors.Join(s.load("expected.json", want), s.relocate(storedSite, s.dir, s.ports), s.remove("production/*/node.yaml")); err != nil {
+	want, err := s.loadClusterFolder()
+	if err != nil {
 		return nil, err
 	}
 	snapshots, err := filepath.Glob(s.path(snapshotPattern))
 	if err != nil || len(snapshots) != 1 {
 		return nil, errors.Join(err, fmt.Errorf("%d files match %s, want 1", len(snapshots), snapshotPattern))
 	}
-	said, err := s.restoreCluster(snapshots[0])
+	return want, s.compareRestore(want, losesEntries, snapshots[0])
+}
+
+// loadClusterFolder adapts a stored cluster folder and its disks to the site, and returns its expected.json.
+func (s *site) loadClusterFolder() (*clusterCase, error) {
+	want := new(clusterCase)
+	// With their new ports, the generated files would count as edited by hand.
+	return want, errors.Join(s.load("expected.json", want), s.relocate(storedSite, s.dir, s.ports), s.remove("production/*/node.yaml"))
+}
+
+// compareRestore restores the cluster, and compares the command's result and the keys.
+func (s *site) compareRestore(want *clusterCase, losesEntries bool, snapshot ...string) error {
+	said, err := s.restoreCluster(snapshot...)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	result := map[string]any{"state": "restored", "lost_entries": losesEntries}
 	if !within(result, said) {
-		return nil, fmt.Errorf("cluster restore says %s, want %s", asJSON(said), asJSON(result))
+		return fmt.Errorf("cluster restore says %s, want %s", asJSON(said), asJSON(result))
 	}
-	return want, asError(s.compareKeys(want))
+	return asError(s.compareKeys(want))
 }
 
 // noteAuditFile has an agent serve a secret, and notes the fields of its audit file, which log collectors parse.
@@ -177,7 +188,7 @@ func (s *site) editRecordedSnapshot(name string, edit func([]byte) []byte) error
 	if err != nil {
 		return err
 	}
-	return s.editFiles(func(raw []byte) []byte { return bytes.ReplaceAll(raw, before, after) }, "production/snapshot-hashes.txt")
+	return s.editFiles(func(raw []byte) []byte { return bytes.ReplaceAll(raw, before, after) }, snapshotRecords)
 }
 
 // hashFile returns a file's SHA-256 in hex.

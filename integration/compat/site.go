@@ -44,9 +44,9 @@ type process struct {
 }
 
 var (
-	storedPorts = []string{"5432", "7101", "7102", "7103", "7201", "7202", "7203", "7301", "7302", "7303", "7400", "7401", "7402", "7411", "7412", "7443", "7501", "7502", "7503", "8080", "8081", "8200"}
+	storedPorts = []string{"5432", "7101", "7102", "7103", "7201", "7202", "7203", "7301", "7302", "7303", "7400", "7401", "7402", "7411", "7412", "7420", "7443", "7501", "7502", "7503", "8080", "8081", "8200"}
 	storedAddr  = regexp.MustCompile(`(127\.0\.0\.1|localhost):[0-9]+`)
-	textFiles   = []string{"*.yaml", lockFile, "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
+	textFiles   = []string{"*.yaml", lockFile, developmentLock, pinFile, "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
 )
 
 // newSite copies what is stored in from, which may be nothing, and gives it ports of its own.
@@ -314,6 +314,9 @@ func (s *site) claviger(into any, args ...string) error {
 //	run FLAGS         says which files a program of 'claviger run' finds
 //	agent FLAGS       starts 'claviger agent'
 //	vault PATH [BODY] is a request to that agent
+//	api PATH          is a GET request to 'claviger api'
+//	api-audit CURSOR  returns the audit line that follows a cursor of that server
+//	unseal VERSION    opens what the program with the pin has sealed
 func (s *site) ask(args ...string) (said map[string]any, err error) {
 	switch args[0] {
 	case "run":
@@ -326,6 +329,12 @@ func (s *site) ask(args ...string) (said map[string]any, err error) {
 		return nil, s.startAgent(args)
 	case "vault":
 		return s.vault(args[1], strings.Join(args[2:], ""))
+	case "api":
+		return s.callAdminAPI(adminCall{route: "GET " + args[1]})
+	case "api-audit":
+		return s.readLineAfter(args[1])
+	case "unseal":
+		return s.unsealVersion(args[1])
 	}
 	err = s.claviger(&said, args...)
 	return said, err

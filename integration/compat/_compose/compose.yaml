@@ -1,4 +1,4 @@
-# Every supported key of a service, and all that a lock file records. The registry is the fake one of compose.go.
+# The usual keys of a service, and all that version 1 of a lock file records. The registry is the fake one of compose.go.
 name: shop
 x-claviger:
   public: [TOKEN_LIFETIME]
