@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// devOnAWS runs the agent and an app in both kinds. The app's data must outlive new firmware and a restart of the cluster.
+// devOnAWS is a script that runs the agent and an app on both AWS platforms, NitroTPM and Nitro Enclaves. Their data must survive a
+// firmware update and a restart of the cluster.
 const devOnAWS = `trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
 await() { until grep -qs "$1" "$2"; do kill -0 $! || { cat "$2"; exit 1; }; sleep 0.1; done; }
 start_dev() {
@@ -63,7 +64,7 @@ for kind in nitro-tpm nitro; do
 done
 `
 
-// TestDevOnAWS shows what a developer can try of AWS without an account.
+// TestDevOnAWS checks that a developer can try both AWS platforms with 'claviger dev --aws', without an AWS account.
 func TestDevOnAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -26,12 +26,15 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// The kinds of callers that ask nodes for keys.
+// This file has the callers that keep the cluster under load during the fault injection tests. doc.go defines the terms.
+
+// The kinds of callers that request keys directly from nodes. The values are labels in the printed tables.
 const (
 	plainHTTP = "attested HTTP, one node, no retry"
 	goClient  = "`kds/client`"
 )
 
+// callerGap is the usual pause between two requests of a caller.
 const callerGap = 200 * time.Millisecond
 
 func (s *weatherSite) simWorld() *sim.World {
@@ -41,7 +44,8 @@ func (s *weatherSite) simWorld() *sim.World {
 	return world
 }
 
-// keyCallers returns two callers for each node: one that asks only this node, and a kds/client that begins with it.
+// keyCallers returns two callers for each node: a plain HTTP client that uses only this node, and a kds/client that starts with this node
+// and can fail over.
 func (s *weatherSite) keyCallers() (callers []steadyCaller) {
 	s.T.Helper()
 	world, want := s.simWorld(), s.DeriveKey("laptop")
@@ -80,7 +84,7 @@ func (s *weatherSite) keyCallers() (callers []steadyCaller) {
 	return callers
 }
 
-// commandCaller starts a new process for each key, so it knows nothing about the nodes.
+// commandCaller runs 'claviger key derive' for each request, so it cannot remember which nodes are healthy.
 func (s *weatherSite) commandCaller() steadyCaller {
 	want := s.DeriveKey("laptop")
 	return steadyCaller{kind: "`claviger key derive`", node: anyNode, gap: time.Second, ask: func(context.Context) error {
@@ -93,11 +97,13 @@ func (s *weatherSite) commandCaller() steadyCaller {
 	}}
 }
 
+// newColumn returns the record of a workload on a new machine. It starts nothing.
 func (s *weatherSite) newColumn(n *tenant, id string) *column {
 	return &column{y: s.yearWorld, tenant: n, id: id, machine: s.unique("vm-")}
 }
 
-// functionCaller starts a function host, and increments a counter there. A call that is lost or runs twice shows in the next answer.
+// functionCaller starts a function host, and returns a caller that increments a counter there. The next response reveals a call that was
+// lost or ran twice.
 func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
 	s.T.Helper()
 	h := newHostUser(s.newColumn(n, "host"), false).(*hostUser)
@@ -125,7 +131,8 @@ func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
 	}}
 }
 
-// appCaller starts testdata/diary, and writes entries. Each goes into a map, under a key of the app, and into a sealed blob.
+// appCaller starts the app in testdata/diary, and returns a caller that writes entries. The app stores each entry in three ways: in a map,
+// encrypted with one of its keys, and as a sealed blob.
 func (s *weatherSite) appCaller(n *tenant) steadyCaller {
 	s.T.Helper()
 	buildDiary(s.T)
@@ -154,7 +161,8 @@ func (s *weatherSite) appCaller(n *tenant) steadyCaller {
 	}}
 }
 
-// agentCallers start an agent. They use a key that it has not cached, a secret that it has, and its files.
+// agentCallers starts an agent, and returns three callers: one encrypts with a transit key that is not cached, one reads a cached secret,
+// and one reads the agent's files.
 func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 	s.T.Helper()
 	agent, web := s.startAgent(n), &http.Client{Timeout: callerDeadline}
@@ -198,7 +206,7 @@ func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 	}
 }
 
-// checkFiles wants the secret, and a key with a valid certificate.
+// checkFiles returns an error unless the agent's folder has the secret, and a TLS key with a currently valid certificate.
 func (a runningAgent) checkFiles() error {
 	value, err := os.ReadFile(filepath.Join(a.files, "secrets/db"))
 	both, err2 := os.ReadFile(filepath.Join(a.files, "tls/both.pem"))

@@ -13,12 +13,14 @@ import (
 	"time"
 )
 
-// callerDeadline is the default of the commands.
+// This file runs the callers of the fault injection tests, and counts their requests and failures. doc.go defines the terms.
+
+// callerDeadline limits each request. It equals the default timeout of the commands.
 const callerDeadline = 30 * time.Second
 
 var errWrongAnswer = errors.New("WRONG ANSWER")
 
-// wantAnswer returns the error of a request, or checks its answer.
+// wantAnswer returns err if the request failed, and errWrongAnswer if it succeeded with an unexpected value.
 func wantAnswer(got, want string, err error) error {
 	if err == nil && got != want {
 		return fmt.Errorf("%w: %.200q, want %.200q", errWrongAnswer, got, want)
@@ -28,26 +30,26 @@ func wantAnswer(got, want string, err error) error {
 
 const anyNode = -1
 
-// steadyCaller asks again and again. The test repeats no request for it.
+// steadyCaller is a client that sends one request after another. The test does not retry a failed request.
 type steadyCaller struct {
-	kind string
-	node int // the only one that it asks, or anyNode
-	gap  time.Duration
+	kind string        // its label in the printed tables
+	node int           // the only node that it uses, or anyNode
+	gap  time.Duration // the pause between two requests
 	ask  func(context.Context) error
-	// audit checks all that the caller has written, after the last scene. It may be nil.
+	// audit reads back everything that the caller has written, after the last round. It may be nil.
 	audit func(context.Context) error
 }
 
-// loadCounts is what the callers of one kind have seen.
+// loadCounts has the statistics of all callers of one kind.
 type loadCounts struct {
 	requests, failed, wrong int
-	// unserved are the failures of callers that ask one node once, while that node or a majority was away.
+	// unserved counts the failures that the test tolerates: those of single-node callers while their node or a quorum was unavailable.
 	unserved int
-	atKilled int // those of them whose node was killed
+	atKilled int // the tolerated failures at a node that was killed
 	longest  time.Duration
 }
 
-// steadyLoad runs callers, and counts.
+// steadyLoad runs callers in the background, and collects their results.
 type steadyLoad struct {
 	t       testing.TB
 	callers []steadyCaller
@@ -57,10 +59,10 @@ type steadyLoad struct {
 	mu       sync.Mutex
 	counts   map[string]loadCounts
 	answered []time.Time // for each caller, the start of its last request that succeeded
-	failures []string    // but for the unserved ones
+	failures []string    // descriptions of the failures that are not tolerated
 }
 
-// startLoad returns when each caller has had an answer, and counts from then on.
+// startLoad starts the callers, waits until each has had a response, and then resets the counts.
 func startLoad(t testing.TB, callers []steadyCaller) *steadyLoad {
 	t.Helper()
 	l := &steadyLoad{t: t, callers: callers, counts: map[string]loadCounts{}, answered: make([]time.Time, len(callers))}
@@ -77,11 +79,12 @@ func startLoad(t testing.TB, callers []steadyCaller) *steadyLoad {
 	t.Cleanup(l.stop)
 	l.awaitAnswers()
 	if _, failures := l.take(); len(failures) > 0 {
-		t.Fatalf("requests fail in fair weather:\n%s", strings.Join(failures, "\n"))
+		t.Fatalf("requests failed before any fault was injected:\n%s", strings.Join(failures, "\n"))
 	}
 	return l
 }
 
+// request sends one request of a caller, and records the result.
 func (l *steadyLoad) request(caller int) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), callerDeadline)
 	defer cancel()
@@ -112,7 +115,7 @@ func (l *steadyLoad) request(caller int) {
 	l.failures = append(l.failures, fmt.Sprintf("%s, from %s for %.1f s: %.600v", c.kind, began.Format("15:04:05.000"), took.Seconds(), err))
 }
 
-// awaitAnswers waits until each caller has had an answer to a new request. So no request has to outlast two rounds.
+// awaitAnswers waits until a new request of each caller has succeeded. This ensures that no request spans two rounds.
 func (l *steadyLoad) awaitAnswers() {
 	l.t.Helper()
 	since := time.Now()
@@ -129,7 +132,8 @@ func (l *steadyLoad) awaitAnswers() {
 	}
 }
 
-// play lets a round happen, and waits until all is well again. It returns what the callers have seen since the last round.
+// play injects the faults of a round, and waits until the cluster and the callers have recovered. It returns the callers' results since the
+// previous round.
 func (l *steadyLoad) play(r weatherRound, on stage) (counts map[string]loadCounts, failures []string) {
 	l.t.Helper()
 	r.play(on, &l.past)
@@ -139,6 +143,7 @@ func (l *steadyLoad) play(r weatherRound, on stage) (counts map[string]loadCount
 	return l.take()
 }
 
+// take returns the results so far, and resets them.
 func (l *steadyLoad) take() (counts map[string]loadCounts, failures []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,16 +19,19 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
+// This file defines the faults of the fault injection tests, their random schedule, and the tools that inject them. doc.go defines the
+// terms.
+
 const (
-	longestScene = 20 * time.Second // also of two scenes together, if both stop something
-	shortPause   = 3 * time.Second  // a node holds requests through such a pause and the election after it
-	farApart     = 150 * time.Millisecond
+	longestScene = 20 * time.Second       // also limits the combined length of two overlapping outages
+	shortPause   = 3 * time.Second        // a node holds requests during such a pause and the following election
+	farApart     = 150 * time.Millisecond // the one-way delay between distant regions
 	oneDay       = 24 * time.Hour
 )
 
 var sceneLengths = []time.Duration{300 * time.Millisecond, time.Second, shortPause, 5 * time.Second, 12 * time.Second, longestScene, longestScene}
 
-// sceneKind is what a cloud does to nodes.
+// sceneKind selects the mechanism that injects a fault.
 type sceneKind int
 
 const (
@@ -41,11 +44,11 @@ const (
 	usersPaused
 )
 
-// scene is one event of the weather.
+// scene describes one fault: what happens, to which nodes, when, and for how long.
 type scene struct {
 	name   string
 	kind   sceneKind
-	nodes  []int         // counted from the leader
+	nodes  []int         // relative to the leader: 0 is the leader, 1 and 2 are the followers
 	amount time.Duration // the error of a clock, or the delay between nodes each way
 
 	start, length time.Duration // within a round
@@ -73,16 +76,18 @@ var (
 	}
 )
 
+// apartBy returns a fault that delays all traffic between nodes.
 func apartBy(delay time.Duration) scene {
 	return scene{name: fmt.Sprintf("nodes %v apart", delay), kind: nodesApart, amount: delay}
 }
 
+// during returns a copy of the fault with this start and length.
 func (s scene) during(start, length time.Duration) scene {
 	s.start, s.length = start, length
 	return s
 }
 
-// weatherRound is one scene, or two that overlap. The cluster is whole before it.
+// weatherRound is one fault, or two that overlap. Each round starts with a healthy cluster.
 type weatherRound []scene
 
 func (r weatherRound) String() string {
@@ -97,7 +102,8 @@ func (r weatherRound) String() string {
 	return strings.Join(parts, ", and ")
 }
 
-// weatherSchedule returns the rounds of a seed. Every second round has two scenes. Each scene opens a round before any opens another.
+// weatherSchedule returns a generator of rounds, determined by the seed. Every second round has two faults. The first fault of each round
+// is drawn from a shuffled deck, so all faults occur before any repeats.
 func weatherSchedule(seed uint64) (next func() weatherRound) {
 	random, pair := rand.New(rand.NewPCG(seed, 0)), true
 	length := func() time.Duration { return sceneLengths[random.IntN(len(sceneLengths))] }
@@ -120,11 +126,12 @@ func weatherSchedule(seed uint64) (next func() weatherRound) {
 	}
 }
 
-// stops reports whether the scene takes a process or its disk away.
+// stops reports whether the fault makes a process or its disk unavailable.
 func (s scene) stops() bool {
 	return s.kind != clockWrong && s.kind != nodesApart
 }
 
+// goesWith reports whether next may start while s is in effect.
 func (s scene) goesWith(next scene) bool {
 	switch {
 	case s.kind == nodeKilled: // nothing more can happen to that node
@@ -135,13 +142,15 @@ func (s scene) goesWith(next scene) bool {
 	return true
 }
 
+// TestCloudFaultSchedule checks that a seed determines the schedule, that the faults of a round overlap and keep their time limit, and that
+// the first rounds cover every fault.
 func TestCloudFaultSchedule(t *testing.T) {
 	t.Parallel()
 	next, again, seen := weatherSchedule(1), weatherSchedule(1), map[string]bool{}
 	for i := range 1000 {
 		round := next()
 		if round.String() != again().String() || len(round) != 1+i%2 {
-			t.Fatalf("round %d is %v", i, round)
+			t.Fatalf("round %d is %v, want the same round for the same seed, with one and two faults in turn", i, round)
 		}
 		for _, s := range round {
 			if s.start >= round[0].length || s.length <= 0 || s.stops() && round[0].stops() && s.start+s.length > longestScene {
@@ -149,20 +158,20 @@ func TestCloudFaultSchedule(t *testing.T) {
 			}
 		}
 		if seen[round[0].name] = true; i+1 == len(weatherScenes) && len(seen) != len(weatherScenes) {
-			t.Errorf("the first rounds have only %v", seen)
+			t.Errorf("the first rounds start with %v, want every fault once", seen)
 		}
 	}
 }
 
-// stage is a cluster of three nodes that scenes can happen to.
+// stage is a cluster of three nodes, of Claviger or of Vault, into which faults can be injected.
 type stage interface {
 	// awaitWhole waits until all nodes vote and serve, and returns the leader.
 	awaitWhole() (leader int)
-	// begin starts a scene at these nodes.
+	// begin starts a fault at these nodes.
 	begin(s scene, nodes []int) (end func())
 }
 
-// play lets a round happen, and returns at its end.
+// play starts and ends the round's faults at their scheduled times, and returns when the last one has ended.
 func (r weatherRound) play(on stage, past *weatherRecord) {
 	type step struct {
 		at time.Duration
@@ -187,13 +196,14 @@ func (r weatherRound) play(on stage, past *weatherRecord) {
 	}
 }
 
+// playedScene is a fault with its actual nodes and start time.
 type playedScene struct {
 	scene
 	at    []int
 	began time.Time
 }
 
-// weatherRecord has the scenes of the current round.
+// weatherRecord records the faults of the current round, so that a failed request can be matched with them.
 type weatherRecord struct {
 	mu     sync.Mutex
 	scenes []playedScene
@@ -211,10 +221,10 @@ func (r *weatherRecord) forget() {
 	r.scenes = nil
 }
 
-// nodesAway returns the nodes that could not serve at some time of a request, and why. A short pause does not count. A killed node
-// is away until the cluster is whole again.
+// nodesAway returns the nodes that were unavailable at some time between from and to, with the causes. Short pauses and clock errors of up
+// to a day do not count. A killed node counts until the cluster is healthy again.
 func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
-	const comeback = 2 * time.Second // a node needs a moment to notice that its trouble is over
+	const comeback = 2 * time.Second // a node needs a moment to notice that a fault has ended
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	away := map[int][]sceneKind{}
@@ -230,13 +240,13 @@ func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
 	return away
 }
 
-// pauses stops processes, as a hypervisor stops VMs. A process goes on when its last pause has ended.
+// pauses suspends processes, as a hypervisor suspends VMs. It counts overlapping pauses, and resumes a process when its last pause ends.
 type pauses map[*processtest.Process]int
 
 func (all pauses) begin(processes ...*processtest.Process) (end func()) {
 	for _, p := range processes {
 		all[p]++
-		_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // another scene may have killed it
+		_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // another fault may have killed it
 	}
 	return func() {
 		for _, p := range processes {
@@ -263,7 +273,7 @@ func (l *slowLink) stall() (end func()) {
 	return func() { l.stalls.Add(-1) }
 }
 
-// to returns an address that leads to the target through the link.
+// to starts a proxy that forwards to the target through the link, and returns its address.
 func (l *slowLink) to(t testing.TB, target string) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", harness.Address(t))
@@ -292,6 +302,7 @@ func (l *slowLink) to(t testing.TB, target string) string {
 	return listener.Addr().String()
 }
 
+// carry copies one direction of a connection, with the link's delay and stalls.
 func (l *slowLink) carry(to, from net.Conn) {
 	type part struct {
 		due  time.Time

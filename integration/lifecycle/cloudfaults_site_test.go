@@ -22,7 +22,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// weatherSite is three nodes with their default settings and an archive server. The nodes reach each other and the server through slow links.
+// weatherSite is the fixture of the fault injection tests: three nodes with default settings, and an archive server that stands in for
+// their disks. The nodes reach each other and the server through proxies that can delay or stall traffic.
 type weatherSite struct {
 	*yearWorld
 	seats   [3]struct{ api, admin string } // the addresses of the nodes
@@ -31,10 +32,10 @@ type weatherSite struct {
 	paused  pauses
 	archive *processtest.Process
 	users   []*processtest.Process
-	running map[*processtest.Process]string // with their names: all that the test has started and not killed
+	running map[*processtest.Process]string // the names of all processes that the test has started and not killed
 }
 
-// newWeatherSite founds a cluster with the programs of a release, or of this tree.
+// newWeatherSite bootstraps the cluster. release is the suffix of an earlier release's programs, or empty for the current sources.
 func newWeatherSite(t testing.TB, release string) *weatherSite {
 	t.Helper()
 	s := &weatherSite{paused: pauses{}, running: map[*processtest.Process]string{}, yearWorld: &yearWorld{
@@ -101,7 +102,7 @@ func (s *weatherSite) kill(p *processtest.Process) {
 	p.Kill()
 }
 
-// ended names the processes that have ended by themselves, and the nodes that have stopped for good.
+// ended names the processes that have exited unexpectedly, and the nodes whose Raft store has failed or halted.
 func (s *weatherSite) ended() (names []string) {
 	for p, name := range s.running {
 		if !p.Lives() {
@@ -196,7 +197,7 @@ type runningAgent struct {
 	files string
 }
 
-// startAgent starts an agent in a guest of today's image.
+// startAgent starts an agent in a guest with the current image version.
 func (s *weatherSite) startAgent(n *tenant) runningAgent {
 	s.T.Helper()
 	memory, err := os.MkdirTemp("/dev/shm", "claviger-test-")

@@ -34,10 +34,11 @@ var (
 	shutOutCommit  = flag.String("weather.commit", "", "run TestRevocationRemovesAgentFiles with the programs of this commit")
 )
 
-// TestCloudFaults pauses nodes, stalls their disks, sets their clocks, moves them apart and kills their leader, under steady load. A majority is
-// back after 20 s at most, and callers wait 30 s. No request may fail, no answer may be wrong, and no process may end.
+// TestCloudFaults pauses nodes, stalls their disks, sets their clocks wrong, adds latency and kills the leader, all under steady load. A
+// quorum is back within 20 s, and callers wait 30 s. So no request may fail, no response may be wrong, and no process may exit.
 //
-// The exception is a caller that asks one node once. It may fail while that node or a majority is away, and these failures are counted apart.
+// The exception is a caller that uses a single node without retries. It may fail while that node or a quorum is unavailable, and the test
+// counts these failures separately. doc.go defines the terms of these tests.
 func TestCloudFaults(t *testing.T) {
 	testtier.Release(t)
 	next := weatherSchedule(*weatherSeed)
@@ -51,7 +52,7 @@ func TestCloudFaults(t *testing.T) {
 	})
 }
 
-// TestCloudFaultsWorstCases has the hardest rounds, which a schedule may miss.
+// TestCloudFaultsWorstCases makes the checks of TestCloudFaults with the hardest pairs of faults, which a random schedule may miss.
 func TestCloudFaultsWorstCases(t *testing.T) {
 	testtier.Release(t)
 	const second, rest = time.Second, longestScene - time.Second
@@ -70,6 +71,7 @@ func TestCloudFaultsWorstCases(t *testing.T) {
 	playWeather(t, slices.Values(rounds[min(*weatherSkip, len(rounds)):]))
 }
 
+// playWeather starts a cluster and all kinds of callers, runs the rounds, and verifies the written data. It logs a table of the results.
 func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
 	s := newWeatherSite(t, "")
 	shop := s.addShop()
@@ -108,7 +110,7 @@ func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
 		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 		if err := c.audit(ctx); err != nil {
 			total[c.kind] = total[c.kind].plus(loadCounts{wrong: 1})
-			t.Errorf("%s, reading all again: %v", c.kind, err)
+			t.Errorf("%s: read back the written data: %v", c.kind, err)
 		}
 		cancel()
 	}
@@ -118,12 +120,12 @@ func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
 func wantNoFailures(t *testing.T, failures []string) {
 	t.Helper()
 	if len(failures) > 0 {
-		t.Errorf("%d requests went wrong, first:\n%s", len(failures), strings.Join(failures[:min(len(failures), 8)], "\n"))
+		t.Errorf("%d requests failed or got a wrong response, want none. The first ones:\n%s", len(failures), strings.Join(failures[:min(len(failures), 8)], "\n"))
 	}
 }
 
-// TestLeaderFailoverWithHighLatency kills the leader of nodes that are far apart. No request to the others may fail. Times are printed, not judged,
-// because votes split at random.
+// TestLeaderFailoverWithHighLatency kills the leader at several latencies between the nodes. No request to the other nodes may fail. The
+// test prints the failover times but sets no limit for them, because split votes make them random.
 func TestLeaderFailoverWithHighLatency(t *testing.T) {
 	testtier.Release(t)
 	s := newWeatherSite(t, "")
@@ -136,7 +138,7 @@ func TestLeaderFailoverWithHighLatency(t *testing.T) {
 		for range *weatherRepeats {
 			together := s.network.delayBy(delay)
 			s.check(probe.ask(t.Context()))
-			time.Sleep(3 * time.Second) // the nodes get used to the distance, and the probe learns the members
+			time.Sleep(3 * time.Second) // the nodes adapt to the latency, and the probe discovers the members
 			leader := s.awaitWhole()
 			survivor := (leader + 1) % 3
 			before := s.term(survivor)
@@ -169,7 +171,8 @@ func (s *weatherSite) term(node int) float64 {
 	return m["claviger_raft_term"]
 }
 
-// TestRevocationRemovesAgentFiles measures the time from a policy that shuts a build out until its agent has removed the secret and the TLS key.
+// TestRevocationRemovesAgentFiles revokes a build in a policy, and checks that the build's agent removes the secret and the TLS key within
+// the documented time.
 func TestRevocationRemovesAgentFiles(t *testing.T) {
 	testtier.Release(t)
 	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/reference/agent.md
@@ -184,7 +187,7 @@ func TestRevocationRemovesAgentFiles(t *testing.T) {
 	for i := range *weatherRepeats {
 		agent := s.startAgent(shop)
 		s.check(agent.checkFiles())
-		time.Sleep(probeInterval * time.Duration(i) / time.Duration(*weatherRepeats)) // each shut-out meets another phase of the agent's probes
+		time.Sleep(probeInterval * time.Duration(i) / time.Duration(*weatherRepeats)) // varies the time until the agent's next probe
 		s.version++
 		s.allow(shop, s.version)
 		shutOut := time.Now()
@@ -199,14 +202,14 @@ func TestRevocationRemovesAgentFiles(t *testing.T) {
 		s.kill(agent.Process)
 	}
 	if slices.Sort(times); slices.Max(times) > promised {
-		t.Errorf("the docs promise %v", promised)
+		t.Errorf("the agent removed its files too late, want at most the documented %v", promised)
 	}
 	t.Logf("the files were gone after %v", times)
 }
 
-// BenchmarkWeatherBesideVault plays the same scenes for Claviger and for a genuine Vault, one after the other. Both have three nodes with
-// their default settings. Vault's own Go client takes one address, so each node has its callers. Requests to a killed node do not count.
-// Vault's disks and clocks are out of the test's reach. It needs Vault in the PATH, and takes about ten minutes:
+// BenchmarkWeatherBesideVault injects the same faults into Claviger and into a real Vault, one after the other. Both have three nodes with
+// default settings. Vault's Go client takes one address, so each node has its own callers. Requests to a killed node do not count. The
+// benchmark cannot manipulate Vault's disks and clocks. It needs Vault in the PATH, and takes about ten minutes:
 //
 //	go test ./integration/lifecycle -run - -bench WeatherBesideVault -benchtime 1x -v -timeout 30m
 func BenchmarkWeatherBesideVault(b *testing.B) {
@@ -256,7 +259,7 @@ func BenchmarkWeatherBesideVault(b *testing.B) {
 	fmt.Print(table) // go test does not show the log of a benchmark that has parts
 }
 
-// vaultStage lets scenes happen to Vault.
+// vaultStage injects faults into a Vault cluster.
 type vaultStage struct {
 	*vaulttest.Vault
 	b       *testing.B
@@ -308,7 +311,8 @@ func (s *vaultStage) begin(sc scene, nodes []int) (end func()) {
 	panic(sc.name)
 }
 
-// callers returns two for each node. A write is replicated, as a release of Claviger is. A decryption is not.
+// callers returns two callers for each node. One writes, which Vault replicates as Claviger does a key release. The other decrypts, which
+// needs no replication.
 func (s *vaultStage) callers() (callers []steadyCaller) {
 	s.b.Helper()
 	program := harness.Program{Package: ".", Dir: "testdata/vaultcaller"}.Install(s.b, "vaultcaller")

@@ -16,9 +16,12 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// This file repeats the key lifecycle tests on simulated AWS instances with NitroTPM. doc.go defines the terms.
+
 var awsFirmwareEvent = yearEvent{"new firmware at AWS", (*yearWorld).installAWSFirmware}
 
-// installAWSFirmware comes without an announcement. It must change the registers of an instance, and no constraint.
+// installAWSFirmware updates the firmware without an announcement, as AWS does. The update must change an instance's PCRs, but neither its
+// constraint nor the node policy.
 func (y *yearWorld) installAWSFirmware(interrupt bool) {
 	registers, constraint := y.probeInstance()
 	nodePolicy := y.NodePolicy()
@@ -39,7 +42,8 @@ func (y *yearWorld) probeInstance() (registers map[int][]byte, constraint string
 	return q.Nitro().PCRs, constraint
 }
 
-// wantTablesOfAWS compares the row of AWS's firmware with its own table. Each other row must be on the page as it is for TDX.
+// wantTablesOfAWS compares the rows with keylifecycle.md. The firmware event has its own table for AWS. Every other row must equal that for
+// TDX.
 func (y *yearWorld) wantTablesOfAWS(t *testing.T, rows []yearRow) {
 	t.Helper()
 	for _, row := range rows {
@@ -51,7 +55,7 @@ func (y *yearWorld) wantTablesOfAWS(t *testing.T, rows []yearRow) {
 	}
 }
 
-// TestKeyLifecycleEventsOnAWS measures the first table of integration/lifecycle/keylifecycle.md on instances.
+// TestKeyLifecycleEventsOnAWS checks the table "With a policy" of keylifecycle.md on AWS instances.
 func TestKeyLifecycleEventsOnAWS(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
@@ -61,7 +65,8 @@ func TestKeyLifecycleEventsOnAWS(t *testing.T) {
 	y.wantTablesOfAWS(t, y.playAll(events, false))
 }
 
-// TestKeyLifecycleWithoutPolicyOnAWS measures the second table on instances. So it runs apps, function hosts and a guest's disk there.
+// TestKeyLifecycleWithoutPolicyOnAWS checks the table "Without a policy" of keylifecycle.md on AWS instances. This also proves that apps,
+// function hosts and encrypted disks work there.
 func TestKeyLifecycleWithoutPolicyOnAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

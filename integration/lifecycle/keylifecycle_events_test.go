@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// yearEvent is a row of integration/lifecycle/keylifecycle.md. It is played as the other pages prescribe. With interrupt, processes are killed in the middle of it.
+// yearEvent is an operation that workloads must survive, and a row of the tables in keylifecycle.md. Its function follows the manual's
+// procedure. If interrupt is true, it also kills processes halfway through. doc.go defines the other terms.
 type yearEvent struct {
 	name string
 	play func(y *yearWorld, interrupt bool)
@@ -34,7 +35,7 @@ var (
 	yearEvents = []yearEvent{moveEvent, firmwareEvent, kernelEvent, releaseEvent, rotationEvent, retirementEvent, recoveryEvent, restoreEvent}
 )
 
-// move starts one node, and all users, on machines that nobody has had.
+// move restarts one node and all workloads on new machines. Each call takes the next node.
 func (y *yearWorld) move(interrupt bool) {
 	slot := yearSlots[y.moves%len(yearSlots)]
 	y.moves++
@@ -53,7 +54,7 @@ func (y *yearWorld) move(interrupt bool) {
 	y.restartUsers()
 }
 
-// restartUsers leaves users without a policy stopped, because their new image may fail.
+// restartUsers restarts the workloads that have a policy. It only stops the others, because they may be unable to start with a new image.
 func (y *yearWorld) restartUsers() {
 	y.each(func(c *column) error {
 		if c.stop(syscall.SIGTERM); c.tenant.policy == "" {
@@ -84,7 +85,7 @@ func (y *yearWorld) restartNodes(interrupt bool) {
 	}
 }
 
-// newFirmware is announced by the provider, and let in before it arrives.
+// newFirmware simulates a planned firmware update: the provider announces it, operators and approvers allow it, and then it is installed.
 func (y *yearWorld) newFirmware(interrupt bool) {
 	y.announceFirmware(interrupt)
 	y.installFirmware(interrupt)
@@ -97,7 +98,7 @@ func (y *yearWorld) announceFirmware(bool) {
 	y.letFirmwareIn()
 }
 
-// letFirmwareIn gives the announced firmware to the builds of all policies.
+// letFirmwareIn allows the announced firmware for the builds of all policies.
 func (y *yearWorld) letFirmwareIn() {
 	for _, n := range y.governed() {
 		y.must("policy", "firmware", n.policyName(), y.endorsement, "--key", "approver")
@@ -114,7 +115,7 @@ func (y *yearWorld) installFirmware(interrupt bool) {
 	y.restartUsers()
 }
 
-// newKernel gives the users new images. The old ones are shut out afterwards.
+// newKernel allows the next version of the workloads' images, restarts the workloads with it, and revokes the old version.
 func (y *yearWorld) newKernel(interrupt bool) {
 	for _, n := range y.governed() {
 		y.allow(n, y.version, y.version+1)
@@ -132,7 +133,7 @@ func (y *yearWorld) newKernel(interrupt bool) {
 	}
 }
 
-// newRelease gives new images to the nodes, and then to the users.
+// newRelease installs a software release, first on the nodes and then in the workloads.
 func (y *yearWorld) newRelease(interrupt bool) {
 	y.nodeVersion++
 	next := []string{y.build(y.vm, nodeImage, y.nodeVersion)}
@@ -145,7 +146,7 @@ func (y *yearWorld) newRelease(interrupt bool) {
 		args = append(args, "--add", line)
 	}
 	for _, old := range y.NodePolicy() {
-		flag := "--remove" // its firmware is gone
+		flag := "--remove" // no machine has this entry's firmware any more
 		if y.onAWS() || slices.ContainsFunc(next, func(line string) bool { return strings.Fields(line)[0] == strings.Fields(old)[0] }) {
 			flag = "--then-remove"
 		}
@@ -162,7 +163,7 @@ func (y *yearWorld) newRelease(interrupt bool) {
 	}))
 }
 
-// rotate does not wait for the stores, so the next event can meet them on their way.
+// rotate rotates the keys of all policies. It does not wait for the stores, so the next event may find them still re-encrypting.
 func (y *yearWorld) rotate(interrupt bool) {
 	if interrupt {
 		y.rotateAndFreeze()
@@ -177,7 +178,7 @@ func (y *yearWorld) rotate(interrupt bool) {
 	}
 }
 
-// rotateAndFreeze returns when each app and function host is stopped with SIGSTOP, in the middle of its rotation.
+// rotateAndFreeze rotates the keys, and suspends each app and function host with SIGSTOP while it re-encrypts its stores.
 func (y *yearWorld) rotateAndFreeze() {
 	frozen := make(chan error, 1)
 	before := map[*column]int{}
@@ -208,7 +209,7 @@ func (y *yearWorld) eachStore(do func(*column) error) {
 	y.check(inParallel(y.storeUsers(), do))
 }
 
-// retire ends the oldest version.
+// retire retires the oldest key version of each policy.
 func (y *yearWorld) retire(interrupt bool) {
 	for _, n := range y.governed() {
 		y.retireUpTo(n, n.oldest, interrupt)
@@ -219,7 +220,7 @@ func (y *yearWorld) retire(interrupt bool) {
 	}
 }
 
-// tryRetirement returns what 'key retire' prints, and whether the version has ended.
+// tryRetirement runs 'key retire' once, and returns its output and whether it retired the version.
 func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
 	y.T.Helper()
 	out, err := y.command(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
@@ -230,8 +231,8 @@ func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (outp
 	return out, true
 }
 
-// retireUpTo lets the cluster say who must act: only admins whose user is named move their data. Stores move by themselves. A new backup
-// follows, because the retirement ends the earlier ones.
+// retireUpTo repeats 'key retire' until it succeeds. When a refusal names a workload, that workload's admin re-encrypts its data. Stores
+// re-encrypt themselves. Afterwards each workload takes a new backup, because the retirement makes earlier ones unreadable.
 func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
 	y.T.Helper()
 	moved := map[*column]bool{}
@@ -251,10 +252,11 @@ func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...
 	return output
 }
 
-// recoverCluster loses all nodes at once. With a join key they come back on other machines. The users run on.
+// recoverCluster kills all nodes at once, and recovers the cluster from their archives. If there is a join key, the nodes restart on new
+// machines. The workloads keep running.
 func (y *yearWorld) recoverCluster(interrupt bool) { y.recoverWith(interrupt) }
 
-// recoverWith takes more flags for the operators' approval.
+// recoverWith is recoverCluster with additional flags for 'cluster recover approve'.
 func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
 	known := []string{"--root", "root.pem", "--cluster-id", y.field("cluster_id", "cluster", "status")}
 	for _, constraint := range y.NodePolicy() {
@@ -292,7 +294,7 @@ func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
 	}
 }
 
-// returnShares starts the recovering node, and returns the name of its report.
+// returnShares starts node a in recovery mode, gives it the recovery shares, and returns the path of its report.
 func (y *yearWorld) returnShares(archives, known []string) string {
 	list, err := json.Marshal(archives)
 	y.check(err)
@@ -309,7 +311,7 @@ func (y *yearWorld) returnShares(archives, known []string) string {
 	return dir + "recovery-report.json"
 }
 
-// restore loses the disks and databases of all users, and goes back to their last backups.
+// restore simulates the loss of all workloads' disks and databases, and restores their latest backups.
 func (y *yearWorld) restore(interrupt bool) {
 	y.each(func(c *column) error {
 		c.stop(syscall.SIGKILL)

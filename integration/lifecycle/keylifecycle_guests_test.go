@@ -28,7 +28,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// guestUser is what the users in a confidential VM have in common. Their data is in a directory, and a backup is a copy.
+// This file has the drivers of the workloads that run in a confidential VM: an encrypted disk, programs under 'claviger run' and 'claviger
+// credentials', and a program with a public key. workloadDriver documents their methods, and doc.go defines the terms.
+
+// guestUser is the common part of these drivers. The data is in a directory, and a backup is a copy of it.
 type guestUser struct{ c *column }
 
 func (g guestUser) dir() string { return "data/" + g.c.id }
@@ -38,7 +41,7 @@ func (g guestUser) create() error {
 func (g guestUser) start() error        { return nil }
 func (g guestUser) stop(syscall.Signal) {}
 
-// flags say which guest gives a command.
+// flags appends the flags that identify the simulated guest and its policy.
 func (g guestUser) flags(args ...string) []string {
 	args = append(args, "--machine", g.c.machine, "--image", guestImage, "--image-version", fmt.Sprint(g.c.y.version))
 	if g.c.y.onAWS() {
@@ -80,7 +83,7 @@ esac
 exec "$real" "$@"
 `
 
-// wrapCryptsetup returns a directory for PATH.
+// wrapCryptsetup installs cryptsetupWrapper, and returns its directory for the PATH.
 func (y *yearWorld) wrapCryptsetup() string {
 	real, err := exec.LookPath("cryptsetup")
 	y.check(err)
@@ -111,6 +114,7 @@ func (d diskUser) create() error {
 	return d.disk("format")
 }
 
+// open runs 'disk open', and returns the image file and the cipher for its sectors.
 func (d diskUser) open() (*os.File, *xts.Cipher, error) {
 	if err := d.disk("open"); err != nil {
 		return nil, nil, err
@@ -182,7 +186,7 @@ func newRunUser(c *column) *programUser {
 	return p
 }
 
-// run gives the user's key to a shell, as the file k.
+// run runs a shell script under 'claviger run', with the workload's key in the file k.
 func (g guestUser) run(settings, script string) (string, error) {
 	return g.c.command(append(g.flags("run", "--key", g.c.id+"=k,"+settings), "--", "sh", "-c", "cd $CLAVIGER_KEYS && "+script)...)
 }
@@ -210,12 +214,12 @@ func (g guestUser) decryptAll(decrypt func([]byte) ([]byte, error)) (texts []str
 
 func (g guestUser) holder() string { return "program:" + g.c.id + " " }
 
-// newest is the newest version of the tenant's keys.
+// newest returns the newest version of the tenant's keys.
 func (g guestUser) newest() (generation, counter string) {
 	return fmt.Sprint(g.c.y.generation), fmt.Sprint(g.c.tenant.counter)
 }
 
-// keepNewest moves the name, after its data has moved.
+// keepNewest pins the key's name to the newest version. Call it after re-encrypting the data.
 func (g guestUser) keepNewest() error {
 	generation, counter := g.newest()
 	_, err := g.c.command(g.flags("run-key", "keep", g.c.id, generation+"."+counter)...)
@@ -293,7 +297,7 @@ func (p *programUser) reencrypt(bool) error {
 	return p.keepNewest()
 }
 
-// credentialsUser is a program that gets its key from 'claviger credentials'. The test asks as systemd does.
+// credentialsUser is a program that gets its key from 'claviger credentials'.
 type credentialsUser struct {
 	programUser
 	process *processtest.Process
@@ -322,6 +326,7 @@ func (u *credentialsUser) restore(from string, interrupt bool) error {
 	return errors.Join(u.guestUser.restore(from, interrupt), u.start())
 }
 
+// ask requests the credential k from the socket, as systemd does.
 func (u *credentialsUser) ask() (string, error) {
 	dir, err := os.Open(u.c.y.Dir) // its name can be too long for a socket
 	if err != nil {
@@ -338,7 +343,7 @@ func (u *credentialsUser) ask() (string, error) {
 	if err := conn.SetDeadline(time.Now().Add(harness.Timeout)); err != nil {
 		return "", err
 	}
-	const refusal = 128 // bytes: a refusal is endless
+	const refusal = 128 // the service signals a refusal with an endless stream, so stop after this many bytes
 	key, err := io.ReadAll(io.LimitReader(conn, refusal))
 	if len(key) == refusal {
 		return "", fmt.Errorf("the credential is refused:\n%s", u.process.Tail())

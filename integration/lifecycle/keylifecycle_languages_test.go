@@ -17,7 +17,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// diaryInPython and diaryInGo are diaryFunctions without the ballast.
+// This file repeats the key lifecycle tests with functions in Python and in Go (as WebAssembly). doc.go defines the terms.
+
+// diaryInPython and diaryInGo are ports of diaryFunctions. They store entries, and fail if the project's keys or secrets have changed.
 const diaryInPython = `
 from claviger import env, keys, kv
 
@@ -89,8 +91,8 @@ func read() int32 {
 func main() {}
 `
 
-// languageUser is a project in Python or Go. In PostgreSQL it has two hosts, which write in turns and must read the same.
-// Only the first host has the file of the Python interpreter, and only until its first restart.
+// languageUser drives a project in Python or Go. With PostgreSQL it has two hosts, which take turns writing and must read the same data.
+// Only the first host has the Python interpreter's file, and only until its first restart.
 type languageUser struct {
 	*hostUser
 	language string
@@ -112,7 +114,8 @@ func languageKind(language string, inDatabase bool) userKind {
 	}}
 }
 
-// create starts the second host after the deployment, which the first one could relay to it.
+// create deploys the project before it starts the second host. Otherwise the first host could relay the deployment to the second, which has
+// no interpreter.
 func (u *languageUser) create() error {
 	if err := errors.Join(u.hostUser.start(), u.initProject("--"+u.language)); err != nil {
 		return err
@@ -148,7 +151,7 @@ func (u *languageUser) restore(file string, interrupt bool) error {
 	return u.andSecond(u.hostUser.restore(file, interrupt))
 }
 
-// andSecond starts the second host with an empty disk, unless the first one has failed.
+// andSecond starts the second host, if there is one, with an empty disk. If first is an error, it returns that instead.
 func (u *languageUser) andSecond(first error) error {
 	if first != nil || u.second == nil {
 		return first
@@ -182,7 +185,8 @@ func (u *languageUser) read() ([]string, error) {
 	return texts, err
 }
 
-// secondAlone stops the first host. The second one can then relay nothing, and must run the code itself.
+// secondAlone stops the first host, and reads all entries from the second. That host cannot relay the calls, so it must run the code
+// itself.
 func (u *languageUser) secondAlone() error {
 	if u.second == nil {
 		return nil
@@ -196,7 +200,7 @@ func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
 	interpreter := pythontest.Folder(t)
 	y := newYearWorld(t, "")
 	y.Env = append(y.Env, python.Variable+"="+interpreter)
-	for _, language := range []string{"python", "go"} { // a policy has one site
+	for _, language := range []string{"python", "go"} { // hosts with separate stores need separate policies
 		y.openUsers(y.addTenant(language, true), []userKind{languageKind(language, inDatabase)})
 	}
 	for _, e := range events {
@@ -210,13 +214,13 @@ func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
 			return errors.Join(c.keyUser.(*languageUser).secondAlone(), c.restart(syscall.SIGTERM), c.verify())
 		})
 	}
-	// A new project is refused, so the hosts have really run without the file.
+	// The host must refuse a new Python project. This proves that it has run without the interpreter's file.
 	other := *y.users()[0].keyUser.(*languageUser).hostUser
 	other.project = "other"
 	y.check(other.initProject("--python"))
 	y.check(keepTrying(func() error {
 		if _, err := other.c.command("fn", "deploy", "--dir", other.project); err == nil {
-			t.Fatal("the host has a Python interpreter")
+			t.Fatal("deploying a new Python project succeeded, want a refusal because the host has no interpreter")
 		} else if !strings.Contains(err.Error(), "does not have the Python interpreter") {
 			return err
 		}
@@ -224,7 +228,8 @@ func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
 	}))
 }
 
-// TestKeyLifecycleLanguagesAfterARecovery wants the data, secrets and keys of Python and of a module in gzip, on two hosts with PostgreSQL.
+// TestKeyLifecycleLanguagesAfterARecovery checks that a Python project and a gzipped WebAssembly module keep their data, secrets and keys
+// through a recovery, on two hosts with PostgreSQL.
 func TestKeyLifecycleLanguagesAfterARecovery(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestKeyLifecycleBadInput gives apps and function hosts what must not happen around a rotation. Each case is refused, and nothing is lost.
+// TestKeyLifecycleBadInput confronts apps and function hosts with mistakes and faults around a key rotation. Each unsafe step must be
+// refused. Afterwards the old key version can be retired, and no entry is lost. doc.go defines the terms.
 func TestKeyLifecycleBadInput(t *testing.T) {
 	testtier.Long(t)
 	for name, play := range map[string]func(*yearWorld, *tenant){
@@ -28,7 +29,7 @@ func TestKeyLifecycleBadInput(t *testing.T) {
 			t.Parallel()
 			y := newYearWorld(t, "")
 			n := y.addTenant("shop", true)
-			y.openUsers(n, userKinds[:4])
+			y.openUsers(n, userKinds[:4]) // the kinds that have stores
 			play(y, n)
 			if n.oldest == 1 {
 				y.retire(false)
@@ -40,11 +41,12 @@ func TestKeyLifecycleBadInput(t *testing.T) {
 	}
 }
 
+// thaw resumes the daemons that rotateAndFreeze has suspended.
 func (y *yearWorld) thaw() {
 	y.eachStore(func(c *column) error { return c.stores().process.Cmd.Process.Signal(syscall.SIGCONT) })
 }
 
-// refusedForStores tries to retire version 1, and wants a refusal that names each user whose stores have not moved.
+// refusedForStores tries to retire version 1, and expects a refusal that names each workload whose stores are not yet re-encrypted.
 func (y *yearWorld) refusedForStores(n *tenant) {
 	y.T.Helper()
 	waiting := 0
@@ -63,13 +65,15 @@ func (y *yearWorld) refusedForStores(n *tenant) {
 	}
 }
 
+// retirementDuringRotation checks that a key version cannot be retired while stores still use it.
 func retirementDuringRotation(y *yearWorld, n *tenant) {
 	y.rotateAndFreeze()
 	y.refusedForStores(n)
 	y.thaw()
 }
 
-// refuses starts a user with other data, and wants a refusal that matches. The user then gets its own data back.
+// refuses restarts the workload on the data that swap installs, and expects an error that matches the pattern refusal. It then restarts the
+// workload on its original data.
 func (c *column) refuses(swap func(*storeUser) error, refusal string) error {
 	s := c.stores()
 	s.stop(syscall.SIGTERM)
@@ -77,7 +81,7 @@ func (c *column) refuses(swap func(*storeUser) error, refusal string) error {
 	if err := swap(s); err != nil {
 		return err
 	}
-	s.restored = false // clients accept nothing
+	s.restored = false // clients must not accept an older state
 	err := s.start()
 	if err == nil && !s.process.Says(s.serving) {
 		err = errors.New(s.process.Tail())
@@ -94,7 +98,8 @@ func (c *column) refuses(swap func(*storeUser) error, refusal string) error {
 	return s.start()
 }
 
-// oldStoreAfterRotation shows a copy that has all entries, and differs in its key only.
+// oldStoreAfterRotation checks that a copy of a store from before a rotation is refused as a rollback. The copy has all entries, and
+// differs only in its key version.
 func oldStoreAfterRotation(y *yearWorld, _ *tenant) {
 	databases := map[*storeUser]string{}
 	for _, c := range y.storeUsers() {
@@ -118,6 +123,7 @@ func oldStoreAfterRotation(y *yearWorld, _ *tenant) {
 	})
 }
 
+// backupFromBeforeRotation checks that a backup can be restored after a rotation, and is refused once its key version is retired.
 func backupFromBeforeRotation(y *yearWorld, n *tenant) {
 	old := map[*column]string{}
 	y.each((*column).save)
@@ -139,7 +145,8 @@ func backupFromBeforeRotation(y *yearWorld, n *tenant) {
 		}
 	}
 
-	// The daemons wait for people, whose commands refuse the backup. So the registers stay with the data that can be opened.
+	// The daemons wait for approval, and the approvers' commands refuse the backup. So the rollback registers keep pointing at the data that is
+	// still readable.
 	y.each(func(c *column) error {
 		return c.refuses(func(s *storeUser) error {
 			for _, args := range [][]string{
@@ -155,7 +162,8 @@ func backupFromBeforeRotation(y *yearWorld, n *tenant) {
 	})
 }
 
-// fullDiskDuringRotation fills real file systems below the files. The databases refuse each write as they do on a full disk.
+// fullDiskDuringRotation checks that a full disk delays re-encryption and blocks the retirement, and that re-encryption finishes once there
+// is space. Stores in files get a real full file system. In databases, triggers raise the error of a full disk.
 func fullDiskDuringRotation(y *yearWorld, n *tenant) {
 	for _, c := range y.storeUsers() {
 		if s := c.stores(); s.database != "" {
@@ -197,7 +205,7 @@ func (y *yearWorld) mountSmallDisk() (dir string) {
 	return dir
 }
 
-// fillDisk takes all room from a daemon that is frozen.
+// fillDisk fills the disk or database of a suspended daemon, and returns a function that frees the space.
 func (s *storeUser) fillDisk() (makeRoom func()) {
 	y := s.c.y
 	if s.database == "" {
@@ -211,7 +219,8 @@ func (s *storeUser) fillDisk() (makeRoom func()) {
 	return func() { y.server.ExecIn(y.T, s.database, "delete from public.full_disk") }
 }
 
-// prepareFullDatabase lets writes fail while the table full_disk has a row. A frozen daemon may hold locks, so the triggers come before.
+// prepareFullDatabase installs triggers that fail writes while the table full_disk has a row. Call it before suspending the daemon, which
+// may hold locks.
 func (s *storeUser) prepareFullDatabase() {
 	s.c.y.server.ExecIn(s.c.y.T, s.database, `
 		create table public.full_disk ();

@@ -15,11 +15,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// sealingUser is a program in a guest that calls claviger.Open. It encrypts each entry with a key of Keys.Key, and seals the result
-// together with that key's version. So an entry opens only if both kinds of keys have stayed the same.
+// sealingUser is the workloadDriver of a program that calls claviger.Open. It encrypts each entry with a key from Keys.Key, and seals the
+// result together with that key's version. So an entry is readable only if both kinds of key are unchanged. doc.go defines the terms.
 type sealingUser struct {
 	guestUser
-	pin        string // printed once, so later epochs must accept it
+	pin        string // obtained once at the start, so it must stay valid after recoveries
 	keys       *claviger.Keys
 	keyVersion byte // for new entries
 }
@@ -110,7 +110,7 @@ func (s *sealingUser) read() ([]string, error) {
 
 func (s *sealingUser) holder() string { return ":" + guestImage + "/" }
 
-// reencrypt deploys the program with the newest version, and then has the approvers move its holders.
+// reencrypt restarts the program with the newest key version, and rewrites all entries. The approvers then confirm that with 'key moved'.
 func (s *sealingUser) reencrypt(bool) error {
 	s.keyVersion = byte(s.c.tenant.counter)
 	if err := s.c.restart(syscall.SIGTERM); err != nil {

@@ -21,10 +21,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// This file has the drivers of the workloads that use stored secrets and certificates, and the search for leaked secrets. workloadDriver
+// documents their methods, and doc.go defines the terms.
+
 // secretMarker begins the value of every secret. No log, error, metric or file of a node may have it.
 const secretMarker = "marker-5e1f0c9a-"
 
-// policyKinds are the columns that need a policy, and a cluster of this tree.
+// policyKinds are the kinds of workload that need a policy, and do not run with the earlier release's cluster.
 var policyKinds = []userKind{
 	{"secrets", "secrets", "cmd/internal/guest.RunCommand", func(c *column) keyUser {
 		return &secretUser{dataless: dataless{guestUser: guestUser{c}}}
@@ -37,7 +40,7 @@ var policyKinds = []userKind{
 	}},
 }
 
-// dataless is a user in a guest that has nothing on its disk, and needs no version of a key.
+// dataless is the common part of workloads that store nothing on their disk, and so depend on no key version.
 type dataless struct {
 	guestUser
 	written []string
@@ -112,7 +115,8 @@ func (u *secretUser) read() (texts []string, err error) {
 	return texts, nil
 }
 
-// certificateUser has a peer that got its certificate and bundle with the last entry. A new certificate and the peer's must accept each other.
+// certificateUser checks that certificates stay compatible across an event. Writing an entry issues a certificate for a peer. Reading
+// issues a new one, and the two must accept each other.
 type certificateUser struct {
 	dataless
 	peer tlsFiles
@@ -136,6 +140,7 @@ func (u *certificateUser) issue() (f tlsFiles, err error) {
 	return f, err
 }
 
+// accepts verifies the other side's certificate chain against this side's trust bundle.
 func (f tlsFiles) accepts(other tlsFiles) error {
 	links := x509.NewCertPool()
 	for _, der := range other.chain.Certificate[1:] {
@@ -174,7 +179,7 @@ func (y *yearWorld) wantNoMarker(where, text string) {
 	}
 }
 
-// searchNodes looks for values of secrets in all that the hosts of the nodes see.
+// searchNodes searches the nodes' logs, metrics and disks for the values of secrets.
 func (y *yearWorld) searchNodes() {
 	y.T.Helper()
 	for _, slot := range yearSlots {
@@ -193,7 +198,7 @@ func (y *yearWorld) searchNodes() {
 			if err == nil && e.Type().IsRegular() {
 				raw, err = os.ReadFile(name)
 			}
-			if y.wantNoMarker(name, string(raw)); errors.Is(err, fs.ErrNotExist) { // the node runs
+			if y.wantNoMarker(name, string(raw)); errors.Is(err, fs.ErrNotExist) { // the running node may have removed the file
 				return nil
 			}
 			return err
@@ -201,7 +206,8 @@ func (y *yearWorld) searchNodes() {
 	}
 }
 
-// TestKeyLifecycleSecretsAfterALoss recovers a cluster from a node that has missed changes and a deletion. No old value comes back until people decide.
+// TestKeyLifecycleSecretsAfterALoss recovers a cluster from a node that has missed changes to secrets and a deletion. The cluster must
+// serve none of the possibly outdated values until the approvers confirm them.
 func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -246,7 +252,7 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	service.process, err = y.daemon(nil, []string{"msg=ready"}, "claviger", u.flags("credentials", "--secret", "changed=k", "--socket", service.socket)...)
 	y.check(err)
 	if _, err := service.ask(); err == nil {
-		t.Error("a service gets an unconfirmed secret")
+		t.Error("the credentials service delivered an unconfirmed secret, want a refusal")
 	}
 	y.check(service.process.Await(harness.Timeout, unconfirmed))
 
@@ -256,7 +262,7 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 
 	y.must("policy", "registers", n.policyName(), "--confirm", "--key", "approver")
 	if value, err := service.ask(); err != nil || value != secretMarker+"again\n" {
-		t.Errorf("a service gets %q, %v", value, err)
+		t.Errorf("after the confirmation, the credentials service returned %q, %v; want the latest value", value, err)
 	}
 	want("deleted", "was deleted")
 	want("forgotten", "[old]")

@@ -18,6 +18,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
+// This file has the drivers of the workloads that have encrypted stores: apps and function hosts. workloadDriver documents their methods,
+// and doc.go defines the terms.
+
 // storeUser is what apps and function hosts have in common: a daemon with a directory, and perhaps a database.
 type storeUser struct {
 	c        *column
@@ -26,10 +29,11 @@ type storeUser struct {
 	database string // its name; empty: the stores are in files
 	process  *processtest.Process
 	launch   func() (*processtest.Process, error)
-	serving  string // in the log
-	restored bool   // clients may have seen newer data
+	serving  string // the log message that shows that the daemon serves
+	restored bool   // a backup was just restored, so clients may have seen newer data
 }
 
+// Log messages of apps and function hosts.
 const (
 	waitsForPeople = "waiting for approval"
 	storesMoved    = "all stores have moved to the newest key version"
@@ -104,7 +108,7 @@ func (s *storeUser) restore(file string, interrupt bool) error {
 	return s.process.Await(harness.Timeout, s.serving)
 }
 
-// call gives a client's command. After a restore the client accepts older data, but only if it is asked to.
+// call runs a client's command. If it fails after a restore and suggests the flag acceptOlder, it is repeated with that flag.
 func (s *storeUser) call(acceptOlder string, args ...string) (string, error) {
 	out, err := s.c.command(args...)
 	if err != nil && s.restored && strings.Contains(err.Error(), acceptOlder) {
@@ -116,7 +120,7 @@ func (s *storeUser) call(acceptOlder string, args ...string) (string, error) {
 
 var bytesWritten = regexp.MustCompile(`wchar: (\d+)`)
 
-// output is how much the daemon has written to files and connections.
+// output returns how many bytes the daemon has written to files and connections.
 func (s *storeUser) output() (n int, err error) {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.process.Cmd.Process.Pid))
 	if err != nil {
@@ -126,7 +130,8 @@ func (s *storeUser) output() (n int, err error) {
 	return n, err
 }
 
-// freezeInRotation stops the daemon with SIGSTOP when it has written an eighth of its ballast again. The ballast must be there.
+// freezeInRotation suspends the daemon once it has written 1 MiB more than before. That is an eighth of the ballast, which the caller must
+// have written.
 func (s *storeUser) freezeInRotation(before int) error {
 	for limit := time.Now().Add(harness.Timeout); time.Now().Before(limit); time.Sleep(time.Millisecond) {
 		now, err := s.output()
@@ -140,7 +145,7 @@ func (s *storeUser) freezeInRotation(before int) error {
 	return errors.New("the stores do not begin to move")
 }
 
-// hasMoved reports whether the daemon has said that its stores are on the newest version.
+// hasMoved reports whether the daemon has logged that its stores use the newest key version.
 func (s *storeUser) hasMoved() bool {
 	return regexp.MustCompile(fmt.Sprintf(`%s.* version=%d `, storesMoved, s.c.tenant.counter)).MatchString(s.process.Output())
 }
@@ -154,7 +159,7 @@ func (s *storeUser) awaitMove() error {
 	})
 }
 
-// appUser is testdata/diary.
+// appUser drives the app in testdata/diary.
 type appUser struct {
 	storeUser
 	name string
@@ -218,7 +223,8 @@ func (a *appUser) reencrypt(bool) error {
 	return err
 }
 
-// diaryFunctions keeps each entry with the keys that the project and its code had at the time. The secrets FIRST and LAST end with those entries.
+// diaryFunctions is the project of the function hosts. It stores each entry together with the current project key and code key, so that
+// read notices a changed key. The secrets FIRST and LAST must end with the texts of the first and the last entry.
 const diaryFunctions = `
 const keys = () => crypto.getProjectKey() + crypto.getCodeKey();
 const ballast = (i) => String(i % 10).repeat(64 << 10);
@@ -242,7 +248,7 @@ export async function read(withSecret) {
 type hostUser struct {
 	storeUser
 	project    string
-	withSecret bool     // code that the earlier release has deployed can have none
+	withSecret bool     // false if the earlier release, which has no secrets, deployed the code
 	env        []string // of the daemon
 	flags      []string // of the commands that call the project
 }

@@ -22,9 +22,12 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// The tests in this file run events, such as a key rotation or a recovery, against every kind of workload. They record what happens to each
+// workload's data and who had to act, and compare that with the tables in keylifecycle.md. doc.go defines the terms.
+
 const yearPage = "integration/lifecycle/keylifecycle.md"
 
-// What happens to the data of a user.
+// The possible outcomes for a workload's data, as keylifecycle.md spells them.
 const (
 	dataKept     = "kept"
 	dataOfBackup = "backup"
@@ -32,21 +35,21 @@ const (
 	dataLost     = "LOST"
 )
 
-// yearRow is what one event has done.
+// yearRow is the result of one event: the outcome for each workload, and the manual actions that were needed.
 type yearRow struct {
 	event    string
 	outcomes map[*column]string
 	acts     []act
 }
 
-// newYear starts all users under one policy.
+// newYear starts a cluster, and one workload of each kind under one policy.
 func newYear(t *testing.T) *yearWorld {
 	y := newYearWorld(t, "")
 	y.openUsers(y.addTenant("shop", true), slices.Concat(userKinds, policyKinds))
 	return y
 }
 
-// play plays an event. Then each user reads all its entries, and writes one more.
+// play runs an event. Each workload then reads all its entries, and writes one more.
 func (y *yearWorld) play(e yearEvent, interrupt bool) yearRow {
 	y.T.Helper()
 	began, had := time.Now(), map[*column][]string{}
@@ -78,7 +81,7 @@ func (y *yearWorld) play(e yearEvent, interrupt bool) yearRow {
 	return row
 }
 
-// failures returns the error of each user.
+// failures calls do for all workloads in parallel, and returns the error of each.
 func (y *yearWorld) failures(do func(*column) error) map[*column]error {
 	errs := map[*column]error{}
 	y.each(func(c *column) error {
@@ -91,7 +94,7 @@ func (y *yearWorld) failures(do func(*column) error) map[*column]error {
 	return errs
 }
 
-// roles returns who has acted for a user, or for all if that is nil.
+// roles returns the roles that had to act for one workload. For nil, it returns those that acted for all workloads.
 func (r yearRow) roles(user *column) []string {
 	found := map[string]bool{}
 	for _, a := range r.acts {
@@ -102,7 +105,7 @@ func (r yearRow) roles(user *column) []string {
 	return slices.Sorted(maps.Keys(found))
 }
 
-// format returns the row as the page has it.
+// format returns the result as a table row of keylifecycle.md.
 func (r yearRow) format(users []*column) string {
 	signers := strings.Join(r.roles(nil), ", ")
 	if signers == "" {
@@ -115,7 +118,7 @@ func (r yearRow) format(users []*column) string {
 	return "| " + strings.Join(line, " | ") + " |"
 }
 
-// wantTable compares the rows with a table of the page.
+// wantTable fails the test unless keylifecycle.md has a table with exactly these rows.
 func (y *yearWorld) wantTable(t *testing.T, rows []yearRow) {
 	t.Helper()
 	table := "| event | who signs for all |"
@@ -131,7 +134,7 @@ func (y *yearWorld) wantTable(t *testing.T, rows []yearRow) {
 	}
 }
 
-// summarize prints the number of cells, and of those that lose data.
+// summarize logs the number of table cells, and how many have each bad outcome.
 func summarize(t testing.TB, what string, rows []yearRow) {
 	t.Helper()
 	count := map[string]int{}
@@ -145,13 +148,14 @@ func summarize(t testing.TB, what string, rows []yearRow) {
 	t.Logf("%s: %d cells; %d lose data, %d need the old image, %d go back to their backup", what, all, count[dataLost], count[dataOldImage], count[dataOfBackup])
 }
 
-// playEach measures the first table.
+// playEach runs all events, and compares the results with the table "With a policy".
 func playEach(t *testing.T, interrupt bool) {
 	y := newYear(t)
 	y.wantTable(t, y.playAll(yearEvents, interrupt))
 }
 
-// playAll plays each event once. All users restart after each, because a daemon can serve from memory what it cannot open again.
+// playAll runs each event once. It restarts all workloads after each, because a daemon might serve data from memory that it can no longer
+// decrypt from disk.
 func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow) {
 	for _, e := range events {
 		if e.name == restoreEvent.name {
@@ -167,7 +171,7 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 	return rows
 }
 
-// TestKeyLifecycleEvents measures the first table of integration/lifecycle/keylifecycle.md.
+// TestKeyLifecycleEvents checks that workloads with a policy survive every event, as the table "With a policy" states.
 func TestKeyLifecycleEvents(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -181,7 +185,8 @@ func TestKeyLifecycleEventsInterrupted(t *testing.T) {
 	playEach(t, true)
 }
 
-// TestKeyLifecycleReleaseBeforeFirmwareArrives plays a release between the announcement of a firmware and its arrival.
+// TestKeyLifecycleReleaseBeforeFirmwareArrives checks that no data is lost if a software release is installed between the announcement of a
+// firmware update and its installation.
 func TestKeyLifecycleReleaseBeforeFirmwareArrives(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
@@ -191,18 +196,18 @@ func TestKeyLifecycleReleaseBeforeFirmwareArrives(t *testing.T) {
 	}
 }
 
-// otherKey matches what users say when their image has other keys than their data.
+// otherKey matches the errors of workloads whose image gets other keys than those that encrypted their data.
 var otherKey = regexp.MustCompile(`(?:sealed under|encrypted with) another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 
-// TestKeyLifecycleWithoutPolicy measures the second table of integration/lifecycle/keylifecycle.md.
+// TestKeyLifecycleWithoutPolicy checks the table "Without a policy": keys are bound to one image, so updates make the data unreadable.
 func TestKeyLifecycleWithoutPolicy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	y := newYearWorld(t, "")
-	y.wantTable(t, y.playWithoutPolicy(t, kernelEvent, releaseEvent, firmwareEvent)) // nothing can follow the firmware
+	y.wantTable(t, y.playWithoutPolicy(t, kernelEvent, releaseEvent, firmwareEvent)) // the firmware is last, as it loses all data
 }
 
-// playWithoutPolicy starts all users without a policy. After each event it tries their new image, and then their old one.
+// playWithoutPolicy starts all workloads without a policy. After each event it tries their new image, and then their old one.
 func (y *yearWorld) playWithoutPolicy(t *testing.T, events ...yearEvent) (rows []yearRow) {
 	y.openUsers(y.addTenant("shop", false), userKinds)
 	startAndRead := func(c *column) error {
@@ -272,7 +277,7 @@ func TestKeyLifecyclePairs(t *testing.T) {
 			rows, played[[2]string{walk[i-1].name, e.name}] = append(rows, row), true
 		}
 		if !withinPage(page, row.format(y.users())) {
-			t.Errorf("%s promises more than this", yearPage)
+			t.Errorf("the row logged above has another outcome or needs more roles than %s states", yearPage)
 		}
 		if t.Failed() {
 			break
@@ -280,12 +285,12 @@ func TestKeyLifecyclePairs(t *testing.T) {
 	}
 	summarize(t, fmt.Sprint(len(played), " pairs"), rows)
 	if len(played) != len(yearEvents)*len(yearEvents) {
-		t.Error("pairs are missing")
+		t.Error("the test did not cover every ordered pair of events")
 	}
 	y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
 }
 
-// withinPage reports whether a row has the outcomes of the page's first table, and needs no other people. It may need fewer.
+// withinPage reports whether a row has the outcomes of the page's first table, and needs no additional roles. It may need fewer.
 func withinPage(page, row string) bool {
 	measured := strings.Split(row, "|")
 	_, rest, _ := strings.Cut(page, "\n|"+measured[1]+"|")
@@ -301,8 +306,8 @@ func withinPage(page, row string) bool {
 	return true
 }
 
-// TestKeyLifecycleOperatorSignatures plays two moves of each node, two firmware updates, four releases and one loss of all nodes. The operators meet once
-// for each statement that they sign.
+// TestKeyLifecycleOperatorSignatures counts how often the operators must meet in a typical year: each node is rescheduled twice, and there
+// are two firmware updates, four software releases and one loss of all nodes. Each statement that they sign counts as one meeting.
 func TestKeyLifecycleOperatorSignatures(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
@@ -335,8 +340,8 @@ func TestKeyLifecycleOperatorSignatures(t *testing.T) {
 // releaseWithoutHolds is the last release whose cluster did not record who needs which version of a key.
 const releaseWithoutHolds = "7247d04805bf203b3cdcbf6a9489672d4be8549c"
 
-// TestKeyLifecycleAfterAnUpdate lets an earlier release write data before and after a rotation and a recovery. This tree must open all of it, and
-// bring it through a rotation and a retirement.
+// TestKeyLifecycleAfterAnUpdate lets an earlier release write data before and after a rotation and a recovery. The current code must read
+// all of that data, and keep it through another rotation and a retirement.
 func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
@@ -344,7 +349,8 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	early, afterRotation, afterRecovery := y.addTenant("early", true), y.addTenant("rotated", true), y.addTenant("recovered", true)
 	y.openUsers(early, userKinds)
 	y.rotate(false)
-	// The rotation has locked these function hosts out of their projects. The one with files can still take a new project.
+	// In the earlier release, a rotation locks function hosts out of their existing projects, so skip these hosts. The one with files can still
+	// accept a new project.
 	write := func(label string) {
 		y.each(func(c *column) error {
 			if _, isHost := c.keyUser.(*hostUser); isHost && c.tenant == early {
@@ -365,6 +371,7 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 		written += len(c.entries)
 	}
 
+	// Update the nodes and the workloads to the current code.
 	y.release = ""
 	y.restartNodes(false)
 	y.check(keepTrying(func() error {
@@ -387,13 +394,13 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	t.Logf("%d users have opened the %d entries of %.7s", len(y.users()), written, releaseWithoutHolds)
 	y.each(func(c *column) error { return c.add("after the update") })
 
-	y.openUsers(afterRecovery, policyKinds) // its policy is older than secrets
+	y.openUsers(afterRecovery, policyKinds) // this policy was created before secrets existed
 
 	y.rotate(false)
 	for _, n := range y.tenants {
-		const earlier = "build:" + api.EarlierBuilds // all users are updated and have used their keys, so approvers can give it up
+		const earlier = "build:" + api.EarlierBuilds // all workloads are updated, so the approvers can declare this holder gone
 		if out, done := y.tryRetirement(n, n.counter-1); done || !strings.Contains(out, earlier) {
-			t.Fatalf("'key retire' does not stop for the users of the release:\n%s", out)
+			t.Fatalf("want 'key retire' to refuse because of the earlier release's workloads, got:\n%s", out)
 		}
 		y.retireUpTo(n, n.counter-1, false, "--gone", earlier)
 	}
@@ -413,8 +420,9 @@ func (c *column) secondProject() *column {
 	return second
 }
 
-// adopt is for a program that got a new key from the earlier release at each rotation and recovery. Its name now has the newest version, which
-// does not open the first entry. docs/reference/guest.md has the two ways to it: keep= gives the first key, and version=all gives every key.
+// adopt migrates a program to which the earlier release gave a new key at each rotation and recovery. Its key name now yields the newest
+// version, which cannot decrypt the first entry. The function checks both remedies of docs/reference/guest.md: keep= gives the first key,
+// and version=all gives every key.
 func (p *programUser) adopt(first string) error {
 	if _, err := p.read(); !errors.Is(err, errOtherKey) {
 		return fmt.Errorf("the newest key on the first entry: %v", err)
@@ -429,7 +437,8 @@ func (p *programUser) adopt(first string) error {
 	return p.reencrypt(false)
 }
 
-// buildYearRelease builds the programs of the release, and the app with its packages. It returns their suffix.
+// buildYearRelease builds the earlier release's programs, and testdata/diary against that release's packages. It returns the suffix of
+// their names.
 func buildYearRelease(t *testing.T) string {
 	needYearPrograms(t)
 	source, suffix := repo.ExtractRelease(t, releaseWithoutHolds), "-"+releaseWithoutHolds[:7]

@@ -20,31 +20,34 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// keyUser keeps numbered entries under keys of the cluster. The methods of different users run at the same time.
+// This file lists the kinds of workload in the key lifecycle tests, and checks that the list is complete. doc.go defines the terms.
+
+// keyUser operates one kind of workload, which stores numbered entries under keys from the cluster. The methods of different workloads run
+// concurrently.
 type keyUser interface {
-	// create is the first start.
+	// create sets the workload up, and starts it for the first time.
 	create() error
 	start() error
 	stop(with syscall.Signal)
 	write(number int, text string) error
 	read() ([]string, error)
 	backup(file string) error
-	// restore starts a user that is stopped from a backup. With interrupt, its daemon is killed once on the way.
+	// restore starts a stopped workload from a backup. With interrupt, it kills the daemon once during the restore.
 	restore(file string, interrupt bool) error
-	// holder is how 'key retire' names this user, if only its admin can move it.
+	// holder returns the text by which a refusal of 'key retire' names this workload, if its admin must re-encrypt the data.
 	holder() string
-	// reencrypt is what the admin does then.
+	// reencrypt re-encrypts the data with the newest key version, as that admin would.
 	reencrypt(interrupt bool) error
 }
 
-// userKind is a column of integration/lifecycle/keylifecycle.md.
+// userKind is a kind of workload, and a column of the tables in keylifecycle.md.
 type userKind struct {
 	title, id string
 	source    string // the package or file of the product that gets the keys
 	make      func(*column) keyUser
 }
 
-// userKinds begins with the four that have stores.
+// userKinds work with and without a policy. Tests rely on the first four being those with stores.
 var userKinds = []userKind{
 	{"app, files", "app", "enclave/app", func(c *column) keyUser { return newAppUser(c, false) }},
 	{"app, PostgreSQL", "app-db", "enclave/app", func(c *column) keyUser { return newAppUser(c, true) }},
@@ -56,7 +59,7 @@ var userKinds = []userKind{
 	{"public key", "inbox", "cmd/claviger/internal/key", func(c *column) keyUser { return inboxUser{guestUser{c}} }},
 }
 
-// withoutColumn says why other code that deals with keys needs no column.
+// withoutColumn lists the other code that handles keys, each with the reason why it needs no column in the tables.
 var withoutColumn = map[string]string{
 	"cmd/internal/fnd":                                 "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
@@ -89,7 +92,7 @@ var withoutColumn = map[string]string{
 	"kds/client":                                       "the other users get their keys through it",
 }
 
-// column is one user, and the entries that it must have.
+// column is one running workload: its driver, and the entries that it must have.
 type column struct {
 	keyUser
 	y       *yearWorld
@@ -110,12 +113,12 @@ func (c *column) command(args ...string) (string, error) {
 	return c.y.command(c, args...)
 }
 
-// binding is what the user's keys belong to.
+// binding returns the constraint of the workload's keys: its policy, or otherwise its exact image.
 func (c *column) binding(kind enclave.Kind, image string) string {
 	return cmp.Or(c.tenant.policy, c.y.build(kind, image, c.y.version))
 }
 
-// stores returns nil for a user in a guest.
+// stores returns nil for a workload in a guest.
 func (c *column) stores() *storeUser {
 	if s, ok := c.keyUser.(interface{ stores() *storeUser }); ok {
 		return s.stores()
@@ -143,7 +146,7 @@ func (c *column) add(label string) error {
 	return err
 }
 
-// verify wants exactly the entries that were written.
+// verify returns an error unless the workload reads back exactly the entries that were written.
 func (c *column) verify() error {
 	var texts []string
 	err := c.request(func() (err error) {
@@ -166,7 +169,8 @@ func (c *column) save() error {
 	return c.backup(c.saved.file)
 }
 
-// TestKeyLifecycleCoversEveryWorkload fails for new code that gets keys from a cluster, until it has a column in the year's table or a reason for none.
+// TestKeyLifecycleCoversEveryWorkload fails for new code that gets keys from a cluster, until that code has a column in keylifecycle.md or
+// a stated reason for having none.
 func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	t.Parallel()
 	found, known := usersOfKeys(t), maps.Clone(withoutColumn)
@@ -175,7 +179,7 @@ func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	}
 	for _, name := range found {
 		if known[name] == "" {
-			t.Errorf("%s gets keys from a cluster: add it to userKinds and integration/lifecycle/keylifecycle.md, or say in withoutColumn why it needs no column", name)
+			t.Errorf("%s gets keys from a cluster: add it to workloadKinds and integration/lifecycle/keylifecycle.md, or say in withoutColumn why it needs no column", name)
 		}
 	}
 	for name := range known {
@@ -185,7 +189,8 @@ func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	}
 }
 
-// usersOfKeys lists the packages that import workloadkeys or seal, or that write a KeyRequest. In the guest's package each command counts.
+// usersOfKeys lists the packages that import workloadkeys or seal, or that mention api.KeyRequest. For cmd/internal/guest, it lists each
+// command instead.
 func usersOfKeys(t *testing.T) []string {
 	const guests = "cmd/internal/guest"
 	sources, err := repo.ReadPackages(harness.Checkout())

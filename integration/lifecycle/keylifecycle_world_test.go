@@ -25,24 +25,25 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// yearWorld is a cloud with a cluster of three nodes, a database, and users of keys. It notes who gives which command.
+// yearWorld is the fixture of the key lifecycle tests: a simulated cloud with three key nodes, a database and workloads. It records which
+// role runs each command. doc.go defines the terms.
 type yearWorld struct {
 	*testcluster.Cluster
 	server   *postgrestest.Server
-	release  string       // suffix of the programs of an earlier release; empty: this tree
+	release  string       // suffix of an earlier release's programs; empty for the current sources
 	kind     enclave.Kind // of apps and function hosts
 	vm       enclave.Kind // of nodes and guests
 	firmware uint16
 
-	endorsement string // file of the firmware that is announced and has not arrived; usually empty
-	version     int    // of the users' images
+	endorsement string // the file that announces a pending firmware update; usually empty
+	version     int    // of the workloads' images
 	tenants     []*tenant
 
 	slots       map[string]*nodeSlot
 	nodeVersion int
-	joinKey     string // public; empty: nodes cannot move
-	moves       int    // of single nodes
-	generation  int    // of the roots
+	joinKey     string // the public key; if empty, nodes cannot be rescheduled
+	moves       int    // how often a node was rescheduled
+	generation  int    // of the cluster's root secrets
 
 	signing sync.Mutex // approvers sign one statement at a time
 
@@ -56,7 +57,7 @@ type nodeSlot struct{ peer, api, admin, machine, data string }
 
 var yearSlots = []string{"a", "b", "c"}
 
-// tenant is one user of each kind, under one policy.
+// tenant is a group of workloads that share one policy, or have none.
 type tenant struct {
 	name            string
 	policy          string // POLICY:<id>; empty: keys belong to the images
@@ -66,13 +67,14 @@ type tenant struct {
 
 func (n *tenant) policyName() string { return "acme/" + n.name }
 
-// newYearWorld founds the cluster with the programs of a release. A cluster of this tree gets a join key.
+// newYearWorld bootstraps a cluster in TDX guests. release is the suffix of an earlier release's programs. If it is empty, the cluster runs
+// the current sources, and gets a join key.
 func newYearWorld(t *testing.T, release string) *yearWorld {
 	t.Helper()
 	return newYearWorldOn(t, release, enclave.TDX)
 }
 
-// newYearWorldOn puts all nodes and users into VMs of one kind: TDX or NitroTPM.
+// newYearWorldOn puts all nodes and workloads into VMs of one kind: TDX or NitroTPM.
 func newYearWorldOn(t *testing.T, release string, vm enclave.Kind) *yearWorld {
 	t.Helper()
 	needYearPrograms(t)
@@ -138,7 +140,7 @@ func (y *yearWorld) check(err error) {
 	}
 }
 
-// unique returns a name that nothing in this world has had.
+// unique returns the prefix with a new serial number.
 func (y *yearWorld) unique(prefix string) string {
 	y.mu.Lock()
 	defer y.mu.Unlock()
@@ -148,7 +150,8 @@ func (y *yearWorld) unique(prefix string) string {
 
 func (y *yearWorld) path(name string) string { return filepath.Join(y.Dir, name) }
 
-// program runs a command for a user, or for all if that is nil. It returns the standard output. The error has all output.
+// program runs a program on behalf of one workload, or of all if that is nil, and records it if it is a manual action. It returns the
+// standard output. An error includes all output.
 func (y *yearWorld) program(user *column, name string, args ...string) (string, error) {
 	role := roleOf(args)
 	if role == approvers {
@@ -184,7 +187,7 @@ func (y *yearWorld) must(args ...string) string {
 	return out
 }
 
-// field returns a text from the JSON that a command prints.
+// field runs claviger with --json, and returns one string field of the output.
 func (y *yearWorld) field(name string, args ...string) string {
 	y.T.Helper()
 	out := y.must(append(args, "--json")...)
@@ -196,7 +199,7 @@ func (y *yearWorld) field(name string, args ...string) string {
 	return value
 }
 
-// takeActs returns what people have done since the last call.
+// takeActs returns the manual actions since the previous call.
 func (y *yearWorld) takeActs() (acts []act) {
 	y.mu.Lock()
 	defer y.mu.Unlock()
@@ -263,7 +266,7 @@ func (y *yearWorld) bootNode(slot string) {
 	y.launchNode(slot, "", []string{"msg=ready"})
 }
 
-// addTenant creates the policy of a tenant. Its users come with openUsers.
+// addTenant adds a tenant, and optionally creates its policy. openUsers adds its workloads.
 func (y *yearWorld) addTenant(name string, withPolicy bool) *tenant {
 	y.T.Helper()
 	n := &tenant{name: name, counter: 1, oldest: 1}
@@ -275,7 +278,7 @@ func (y *yearWorld) addTenant(name string, withPolicy bool) *tenant {
 	return n
 }
 
-// openUsers starts users for the first time. Each writes an entry and reads it.
+// openUsers starts workloads for the first time. Each writes an entry and reads it.
 func (y *yearWorld) openUsers(n *tenant, kinds []userKind) {
 	y.T.Helper()
 	before := len(n.users)
@@ -292,19 +295,19 @@ func (y *yearWorld) openUsers(n *tenant, kinds []userKind) {
 	}))
 }
 
-// The images of the world. Nodes and guests are always VMs.
+// The names of the simulated images. Nodes and guests are always VMs.
 const (
 	nodeImage  = "clavigerd"
 	hostImage  = "claviger-fn"
 	guestImage = "guest"
 )
 
-// build returns the constraint of an image on today's firmware.
+// build returns the constraint of an image on the current firmware.
 func (y *yearWorld) build(kind enclave.Kind, name string, version int) string {
 	return sim.Image{Kind: kind, Name: name, Version: fmt.Sprint(version), Firmware: y.firmware}.Constraint()
 }
 
-// allow has the approvers say which versions of the images get keys.
+// allow sets the tenant's policy to allow exactly these versions of the workloads' images.
 func (y *yearWorld) allow(n *tenant, versions ...int) {
 	y.T.Helper()
 	args := []string{"policy", "new", n.policyName(), "--approver", "approver.pub"}
@@ -335,6 +338,7 @@ func (y *yearWorld) governed() []*tenant {
 	return slices.DeleteFunc(slices.Clone(y.tenants), func(n *tenant) bool { return n.policy == "" })
 }
 
+// each calls do for all workloads in parallel, and ends the test if any call fails.
 func (y *yearWorld) each(do func(*column) error) {
 	y.T.Helper()
 	y.check(inParallel(y.users(), do))
@@ -354,15 +358,15 @@ func inParallel(users []*column, do func(*column) error) error {
 	return errors.Join(errs...)
 }
 
-// The people of a cloud.
+// The roles that run commands, as keylifecycle.md spells them.
 const (
 	operators = "operators" // of the cluster
 	approvers = "approvers" // of the policy
-	admin     = "admin"     // of one user of keys
+	admin     = "admin"     // of one workload
 	clients   = "clients"   // of an app or a function
 )
 
-// act is a command that somebody had to give.
+// act is a command that a person had to run.
 type act struct {
 	role         string
 	user         *column // nil: it is for all
@@ -370,7 +374,8 @@ type act struct {
 	duringOutage bool    // a node was down, so the operators could not plan it
 }
 
-// roleOf says who gives a command. It is empty for the commands that run every day without people. All others count.
+// roleOf returns the role that runs a command, or "" for routine commands that run unattended. An unknown command counts as an admin's, so
+// that no manual action is missed.
 func roleOf(args []string) string {
 	has := func(words ...string) bool {
 		return slices.ContainsFunc(args, func(arg string) bool { return slices.Contains(words, arg) })

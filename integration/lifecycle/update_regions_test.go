@@ -17,9 +17,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// BenchmarkUpdateBetweenRegions measures the longest time without a key during a rolling update of nodes that are 150 ms apart. After
-// each updated node, the leader is paused for three seconds. Elections depend on the order of the nodes' ids, which are random. So
-// nodes restart until the one with the other release has had the lowest, the middle and the highest id.
+// BenchmarkUpdateBetweenRegions measures the longest wait for a key during a rolling update of nodes with 150 ms of latency between them.
+// With one and then two nodes updated, it pauses the leader for three seconds.
+//
+// In both states, one node runs a different release than the other two. Elections depend on the order of the nodes' ids, which are random
+// at each start. So nodes are restarted until that node has had the lowest, the middle and the highest id.
 //
 //	go test ./integration/lifecycle -run - -bench UpdateBetweenRegions -benchtime 1x -v -timeout 30m
 func BenchmarkUpdateBetweenRegions(b *testing.B) {
@@ -46,7 +48,7 @@ func BenchmarkUpdateBetweenRegions(b *testing.B) {
 						gap := s.gapAfterLeaderPause(c)
 						seen[rank], longest = true, max(longest, gap)
 						b.Logf("%d updated, the single node has id %d of 3: %v without a key", updated+1, rank+1, gap.Round(100*time.Millisecond))
-					} else if tries%3 == 2 { // the two other ids may leave little room
+					} else if tries%3 == 2 { // the other two ids may make the missing rank unlikely, so redraw one of them
 						restart(1, []string{old, ""}[updated])
 					} else {
 						restart(odd.node, odd.release)
