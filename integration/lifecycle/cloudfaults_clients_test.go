@@ -116,7 +116,8 @@ func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
 		Cluster: s.path("cluster.json"), Deployment: s.path("host/deployment.json"), Host: "http://" + h.listen, Runtime: n.policy, Root: s.simWorld().Root(),
 	})
 	s.check(err)
-	last, unknown := 0, 0
+	last := 0    // the counter in the last response
+	unknown := 0 // failed calls since then, each of which may have incremented it
 	return steadyCaller{kind: "function, a write", node: anyNode, gap: callerGap, ask: func(ctx context.Context) error {
 		result, err := project.Client.Call(ctx, "count", []byte("[]"))
 		if err != nil {
@@ -124,7 +125,8 @@ func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
 			return err
 		}
 		least, most := last+1, last+1+unknown
-		if unknown = 0; json.Unmarshal(result.Value, &last) != nil || last < least || last > most {
+		unknown = 0
+		if json.Unmarshal(result.Value, &last) != nil || last < least || last > most {
 			return fmt.Errorf("%w: the counter is %s, want %d to %d", errWrongAnswer, result.Value, least, most)
 		}
 		return nil
@@ -165,7 +167,8 @@ func (s *weatherSite) appCaller(n *tenant) steadyCaller {
 // and one reads the agent's files.
 func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 	s.T.Helper()
-	agent, web := s.startAgent(n), &http.Client{Timeout: callerDeadline}
+	agent := s.startAgent(n)
+	web := &http.Client{Timeout: callerDeadline}
 	s.users = append(s.users, agent.Process)
 	var reply struct {
 		Data struct {

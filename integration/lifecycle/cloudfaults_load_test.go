@@ -88,7 +88,8 @@ func startLoad(t testing.TB, callers []steadyCaller) *steadyLoad {
 func (l *steadyLoad) request(caller int) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), callerDeadline)
 	defer cancel()
-	c, began := l.callers[caller], time.Now()
+	c := l.callers[caller]
+	began := time.Now()
 	err := c.ask(ctx)
 	took := time.Since(began)
 
@@ -96,7 +97,8 @@ func (l *steadyLoad) request(caller int) {
 	defer l.mu.Unlock()
 	n := l.counts[c.kind]
 	defer func() { l.counts[c.kind] = n }()
-	n.requests, n.longest = n.requests+1, max(n.longest, took)
+	n.requests++
+	n.longest = max(n.longest, took)
 	switch {
 	case err == nil:
 		l.answered[caller] = began
@@ -106,7 +108,8 @@ func (l *steadyLoad) request(caller int) {
 	default:
 		n.failed++
 		if away := l.past.nodesAway(began, began.Add(took)); c.node != anyNode && (away[c.node] != nil || len(away) > 1) {
-			if n.unserved++; slices.Contains(away[c.node], nodeKilled) {
+			n.unserved++
+			if slices.Contains(away[c.node], nodeKilled) {
 				n.atKilled++
 			}
 			return

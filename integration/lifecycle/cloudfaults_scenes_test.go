@@ -105,7 +105,8 @@ func (r weatherRound) String() string {
 // weatherSchedule returns a generator of rounds, determined by the seed. Every second round has two faults. The first fault of each round
 // is drawn from a shuffled deck, so all faults occur before any repeats.
 func weatherSchedule(seed uint64) (next func() weatherRound) {
-	random, pair := rand.New(rand.NewPCG(seed, 0)), true
+	random := rand.New(rand.NewPCG(seed, 0))
+	pair := true
 	length := func() time.Duration { return sceneLengths[random.IntN(len(sceneLengths))] }
 	var deck []int
 	return func() weatherRound {
@@ -113,7 +114,9 @@ func weatherSchedule(seed uint64) (next func() weatherRound) {
 			deck = random.Perm(len(weatherScenes))
 		}
 		first := weatherScenes[deck[0]].during(0, length())
-		if deck, pair = deck[1:], !pair; !pair {
+		deck = deck[1:]
+		pair = !pair
+		if !pair {
 			return weatherRound{first}
 		}
 		others := slices.DeleteFunc(slices.Clone(weatherScenes), func(s scene) bool { return !first.goesWith(s) })
@@ -146,18 +149,26 @@ func (s scene) goesWith(next scene) bool {
 // the first rounds cover every fault.
 func TestCloudFaultSchedule(t *testing.T) {
 	t.Parallel()
-	next, again, seen := weatherSchedule(1), weatherSchedule(1), map[string]bool{}
+	next, again := weatherSchedule(1), weatherSchedule(1)
+	seen := map[string]bool{}
 	for i := range 1000 {
 		round := next()
 		if round.String() != again().String() || len(round) != 1+i%2 {
 			t.Fatalf("round %d is %v, want the same round for the same seed, with one and two faults in turn", i, round)
 		}
 		for _, s := range round {
-			if s.start >= round[0].length || s.length <= 0 || s.stops() && round[0].stops() && s.start+s.length > longestScene {
-				t.Errorf("round %d is %v", i, round)
+			if s.start >= round[0].length {
+				t.Errorf("round %d is %v, want each fault to start before the first one ends", i, round)
+			}
+			if s.length <= 0 {
+				t.Errorf("round %d is %v, want positive lengths", i, round)
+			}
+			if s.stops() && round[0].stops() && s.start+s.length > longestScene {
+				t.Errorf("round %d is %v, want its outages to end within %v", i, round, longestScene)
 			}
 		}
-		if seen[round[0].name] = true; i+1 == len(weatherScenes) && len(seen) != len(weatherScenes) {
+		seen[round[0].name] = true
+		if i+1 == len(weatherScenes) && len(seen) != len(weatherScenes) {
 			t.Errorf("the first rounds start with %v, want every fault once", seen)
 		}
 	}
@@ -229,7 +240,9 @@ func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
 	defer r.mu.Unlock()
 	away := map[int][]sceneKind{}
 	for _, s := range r.scenes {
-		mild := s.kind == nodesPaused && s.length <= shortPause || s.kind == clockWrong && s.amount.Abs() <= oneDay
+		brieflyPaused := s.kind == nodesPaused && s.length <= shortPause
+		smallClockError := s.kind == clockWrong && s.amount.Abs() <= oneDay
+		mild := brieflyPaused || smallClockError
 		over := s.kind != nodeKilled && from.After(s.began.Add(s.length+comeback))
 		for _, node := range s.at {
 			if !mild && !over && s.began.Before(to) {
@@ -322,7 +335,8 @@ func (l *slowLink) carry(to, from net.Conn) {
 	}()
 	for buf := make([]byte, 32<<10); ; {
 		n, err := from.Read(buf)
-		if parts <- (part{time.Now().Add(time.Duration(l.delay.Load())), slices.Clone(buf[:n])}); err != nil {
+		parts <- part{time.Now().Add(time.Duration(l.delay.Load())), slices.Clone(buf[:n])}
+		if err != nil {
 			return
 		}
 	}

@@ -76,7 +76,9 @@ func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
 	s := newWeatherSite(t, "")
 	shop := s.addShop()
 	load := startLoad(t, slices.Concat(s.keyCallers(), []steadyCaller{s.commandCaller(), s.functionCaller(shop), s.appCaller(shop)}, s.agentCallers(shop)))
-	rounds, total, began := 0, map[string]loadCounts{}, time.Now()
+	rounds := 0
+	total := map[string]loadCounts{}
+	began := time.Now()
 	defer func() {
 		table := "| client | requests | failed | wrong | longest wait |\n|---|---|---|---|---|\n"
 		for _, kind := range load.kinds() {
@@ -92,7 +94,8 @@ func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
 		counts, failures := load.play(round, s)
 		var longest time.Duration
 		for kind, n := range counts {
-			total[kind], longest = total[kind].plus(n), max(longest, n.longest)
+			total[kind] = total[kind].plus(n)
+			longest = max(longest, n.longest)
 		}
 		t.Logf("  the longest wait was %.1f s; plain HTTP failed %d times", longest.Seconds(), counts[plainHTTP].failed)
 		wantNoFailures(t, failures)
@@ -201,7 +204,8 @@ func TestRevocationRemovesAgentFiles(t *testing.T) {
 		times = append(times, time.Since(shutOut).Round(10*time.Millisecond))
 		s.kill(agent.Process)
 	}
-	if slices.Sort(times); slices.Max(times) > promised {
+	slices.Sort(times)
+	if slices.Max(times) > promised {
 		t.Errorf("the agent removed its files too late, want at most the documented %v", promised)
 	}
 	t.Logf("the files were gone after %v", times)

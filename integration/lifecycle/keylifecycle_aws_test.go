@@ -59,7 +59,8 @@ func (y *yearWorld) wantTablesOfAWS(t *testing.T, rows []yearRow) {
 func TestKeyLifecycleEventsOnAWS(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y, events := newYearWorldOn(t, "", enclave.NitroTPM), slices.Clone(yearEvents)
+	y := newYearWorldOn(t, "", enclave.NitroTPM)
+	events := slices.Clone(yearEvents)
 	events[slices.IndexFunc(events, func(e yearEvent) bool { return e.name == firmwareEvent.name })] = awsFirmwareEvent
 	y.openUsers(y.addTenant("shop", true), slices.Concat(userKinds, policyKinds))
 	y.wantTablesOfAWS(t, y.playAll(events, false))

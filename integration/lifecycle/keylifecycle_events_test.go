@@ -57,7 +57,8 @@ func (y *yearWorld) move(interrupt bool) {
 // restartUsers restarts the workloads that have a policy. It only stops the others, because they may be unable to start with a new image.
 func (y *yearWorld) restartUsers() {
 	y.each(func(c *column) error {
-		if c.stop(syscall.SIGTERM); c.tenant.policy == "" {
+		c.stop(syscall.SIGTERM)
+		if c.tenant.policy == "" {
 			return nil
 		}
 		return c.start()
@@ -79,7 +80,8 @@ func (y *yearWorld) restartNodes(interrupt bool) {
 	for i, slot := range yearSlots {
 		y.StopNode(slot)
 		y.bootNode(slot)
-		if y.AwaitVoters(len(yearSlots)); interrupt && i == 0 {
+		y.AwaitVoters(len(yearSlots))
+		if interrupt && i == 0 {
 			y.killLeader()
 		}
 	}
@@ -108,7 +110,8 @@ func (y *yearWorld) letFirmwareIn() {
 func (y *yearWorld) installFirmware(interrupt bool) {
 	y.must("sim", "firmware")
 	y.endorsement = ""
-	if y.firmware++; interrupt {
+	y.firmware++
+	if interrupt {
 		y.killUsers()
 	}
 	y.restartNodes(interrupt)
@@ -120,7 +123,8 @@ func (y *yearWorld) newKernel(interrupt bool) {
 	for _, n := range y.governed() {
 		y.allow(n, y.version, y.version+1)
 	}
-	if y.version++; interrupt {
+	y.version++
+	if interrupt {
 		y.killLeader()
 		y.killUsers()
 	}
@@ -270,7 +274,8 @@ func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
 	}
 	for _, slot := range yearSlots {
 		<-y.Nodes[slot].Done()
-		if archives = append(archives, y.slots[slot].data); y.joinKey != "" {
+		archives = append(archives, y.slots[slot].data)
+		if y.joinKey != "" {
 			y.slots[slot].machine = y.unique("vm-")
 		}
 	}
@@ -288,7 +293,8 @@ func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
 	y.check(y.Nodes["a"].Await(harness.Timeout, "msg=ready"))
 	y.bootNode("b")
 	y.bootNode("c")
-	if y.AwaitVoters(len(yearSlots)); interrupt {
+	y.AwaitVoters(len(yearSlots))
+	if interrupt {
 		y.killLeader()
 		y.killUsers()
 	}

@@ -402,10 +402,11 @@ func (u inboxUser) read() ([]string, error) {
 
 func (u inboxUser) reencrypt(bool) error {
 	texts, err := u.read()
-	if generation, counter := u.newest(); err == nil {
-		err = u.encrypt(0, texts, "--generation", generation, "--counter", counter)
-	}
 	if err != nil {
+		return err
+	}
+	generation, counter := u.newest()
+	if err := u.encrypt(0, texts, "--generation", generation, "--counter", counter); err != nil {
 		return err
 	}
 	return u.keepNewest()

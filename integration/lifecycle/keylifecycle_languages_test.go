@@ -107,7 +107,10 @@ func languageKind(language string, inDatabase bool) userKind {
 		u.withSecret = true
 		if inDatabase {
 			h := newHostUser(&column{y: c.y, tenant: c.tenant, id: c.id + "-second"}, false).(*hostUser)
-			h.project, h.withSecret, h.env, h.flags = u.project, true, []string{withoutInterpreter}, []string{"--host", "http://" + h.listen}
+			h.project = u.project
+			h.withSecret = true
+			h.env = []string{withoutInterpreter}
+			h.flags = []string{"--host", "http://" + h.listen}
 			u.second = h
 		}
 		return u
@@ -156,12 +159,15 @@ func (u *languageUser) andSecond(first error) error {
 	if first != nil || u.second == nil {
 		return first
 	}
-	u.second.database, u.second.data, u.second.c.machine = u.database, u.c.y.unique("data/second-"), u.c.machine+"-second"
+	u.second.database = u.database
+	u.second.data = u.c.y.unique("data/second-")
+	u.second.c.machine = u.c.machine + "-second"
 	return u.second.start()
 }
 
 func (u *languageUser) stop(with syscall.Signal) {
-	if u.hostUser.stop(with); u.second != nil {
+	u.hostUser.stop(with)
+	if u.second != nil {
 		u.second.stop(with)
 	}
 }
@@ -207,7 +213,8 @@ func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
 		if e.name == restoreEvent.name {
 			y.each(func(c *column) error { return errors.Join(c.save(), c.add("after the backup")) })
 		}
-		if y.play(e, false); t.Failed() {
+		y.play(e, false)
+		if t.Failed() {
 			return
 		}
 		y.each(func(c *column) error {

@@ -189,7 +189,8 @@ func (y *yearWorld) searchNodes() {
 		res, err := http.Get("http://" + y.slots[slot].admin + "/metrics")
 		y.check(err)
 		metrics, err := io.ReadAll(res.Body)
-		if y.check(errors.Join(err, res.Body.Close())); !bytes.Contains(metrics, []byte("claviger_")) {
+		y.check(errors.Join(err, res.Body.Close()))
+		if !bytes.Contains(metrics, []byte("claviger_")) {
 			y.T.Errorf("node %s has no metrics", slot)
 		}
 		y.wantNoMarker("the metrics of node "+slot, string(metrics))
@@ -198,7 +199,8 @@ func (y *yearWorld) searchNodes() {
 			if err == nil && e.Type().IsRegular() {
 				raw, err = os.ReadFile(name)
 			}
-			if y.wantNoMarker(name, string(raw)); errors.Is(err, fs.ErrNotExist) { // the running node may have removed the file
+			y.wantNoMarker(name, string(raw))
+			if errors.Is(err, fs.ErrNotExist) { // the running node may have removed the file
 				return nil
 			}
 			return err

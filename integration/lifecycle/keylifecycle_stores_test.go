@@ -254,7 +254,8 @@ type hostUser struct {
 }
 
 func newHostUser(c *column, inDatabase bool) keyUser {
-	h, adminAddress := &hostUser{storeUser: newStoreUser(c, "msg=ready", inDatabase), project: c.id}, harness.Address(c.y.T)
+	h := &hostUser{storeUser: newStoreUser(c, "msg=ready", inDatabase), project: c.id}
+	adminAddress := harness.Address(c.y.T)
 	h.launch = func() (*processtest.Process, error) {
 		more, kind := "", ""
 		if h.database != "" {

@@ -52,7 +52,8 @@ func newYear(t *testing.T) *yearWorld {
 // play runs an event. Each workload then reads all its entries, and writes one more.
 func (y *yearWorld) play(e yearEvent, interrupt bool) yearRow {
 	y.T.Helper()
-	began, had := time.Now(), map[*column][]string{}
+	began := time.Now()
+	had := map[*column][]string{}
 	for _, c := range y.users() {
 		had[c] = c.entries
 	}
@@ -161,7 +162,8 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 		if e.name == restoreEvent.name {
 			y.each(func(c *column) error { return errors.Join(c.save(), c.add("after the backup")) })
 		}
-		if rows = append(rows, y.play(e, interrupt)); y.T.Failed() {
+		rows = append(rows, y.play(e, interrupt))
+		if y.T.Failed() {
 			break
 		}
 		y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
@@ -265,7 +267,9 @@ func allPairs() (walk []yearEvent) {
 func TestKeyLifecyclePairs(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y, walk, page := newYear(t), allPairs(), repo.ReadFile(t, yearPage)
+	y := newYear(t)
+	walk := allPairs()
+	page := repo.ReadFile(t, yearPage)
 	var rows []yearRow
 	played := map[[2]string]bool{}
 	for i, e := range walk {
@@ -274,7 +278,8 @@ func TestKeyLifecyclePairs(t *testing.T) {
 		}
 		row := y.play(e, false)
 		if i > 0 {
-			rows, played[[2]string{walk[i-1].name, e.name}] = append(rows, row), true
+			rows = append(rows, row)
+			played[[2]string{walk[i-1].name, e.name}] = true
 		}
 		if !withinPage(page, row.format(y.users())) {
 			t.Errorf("the row logged above has another outcome or needs more roles than %s states", yearPage)

@@ -219,7 +219,8 @@ func (y *yearWorld) daemon(env []string, until []string, name string, args ...st
 		if p.Says(secretMarker) {
 			y.T.Errorf("the log of %s %q has the value of a secret", name, args)
 		}
-		if p.Kill(); lived && y.T.Failed() {
+		p.Kill()
+		if lived && y.T.Failed() {
 			y.T.Logf("log of %s %q %q:\n%s", name, args, env, p.Tail())
 		}
 	})

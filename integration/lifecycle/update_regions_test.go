@@ -46,7 +46,8 @@ func BenchmarkUpdateBetweenRegions(b *testing.B) {
 				for seen, tries := map[int]bool{}, 0; len(seen) < len(yearSlots); tries++ {
 					if rank := s.rankOfID(c, odd.node); !seen[rank] {
 						gap := s.gapAfterLeaderPause(c)
-						seen[rank], longest = true, max(longest, gap)
+						seen[rank] = true
+						longest = max(longest, gap)
 						b.Logf("%d updated, the single node has id %d of 3: %v without a key", updated+1, rank+1, gap.Round(100*time.Millisecond))
 					} else if tries%3 == 2 { // the other two ids may make the missing rank unlikely, so redraw one of them
 						restart(1, []string{old, ""}[updated])
