@@ -68,7 +68,7 @@ done
 func TestDevOnAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	needYearPrograms(t)
+	needPrograms(t)
 	out := shelltest.Run(t, t.TempDir(), "AGENT="+harness.Address(t)+" APP="+harness.Address(t)+"\n"+devOnAWS)
 	wanted := []string{"claviger cluster aws --allow", "refused at first\n", "other kind refused\n"}
 	for _, kind := range []string{"nitro-tpm", "nitro"} {

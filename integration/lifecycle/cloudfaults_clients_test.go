@@ -37,42 +37,42 @@ const (
 // callerGap is the usual pause between two requests of a caller.
 const callerGap = 200 * time.Millisecond
 
-func (s *weatherSite) simWorld() *sim.World {
+func (s *faultCluster) simWorld() *sim.World {
 	s.T.Helper()
-	world, err := sim.OpenWorld(s.path("world.json"))
-	s.check(err)
+	world, err := sim.OpenWorld(s.filePath("world.json"))
+	s.requireNoError(err)
 	return world
 }
 
 // keyCallers returns two callers for each node: a plain HTTP client that uses only this node, and a kds/client that starts with this node
 // and can fail over.
-func (s *weatherSite) keyCallers() (callers []steadyCaller) {
+func (s *faultCluster) keyCallers() (callers []steadyCaller) {
 	s.T.Helper()
 	world, want := s.simWorld(), s.DeriveKey("laptop")
-	file, err := clusterfile.Read(s.path("cluster.json"))
-	s.check(err)
+	file, err := clusterfile.Read(s.filePath("cluster.json"))
+	s.requireNoError(err)
 	request := api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}
 	body, err := json.Marshal(request)
-	s.check(err)
-	for node := range s.seats {
-		machine, err := world.Machine(s.unique("vm-"))
-		s.check(err)
+	s.requireNoError(err)
+	for node := range s.addresses {
+		machine, err := world.Machine(s.uniqueName("vm-"))
+		s.requireNoError(err)
 		app, err := machine.Launch(sim.App("orders"))
-		s.check(err)
-		evidence, endpoint := ratls.Attester(app.Quote, world.Collateral), s.seats[node].api
+		s.requireNoError(err)
+		evidence, endpoint := ratls.Attester(app.Quote, world.Collateral), s.addresses[node].api
 
 		dialer := &ratls.Dialer{Config: workloadtest.TLSConfig(s.T, world, file.ClusterID, client.Protocol, &ratls.Boot{Attest: evidence})}
 		plain := &http.Client{Transport: &http.Transport{DialTLSContext: dialer.DialContext}, Timeout: callerDeadline}
-		callers = append(callers, steadyCaller{kind: plainHTTP, node: node, gap: callerGap, ask: func(context.Context) error {
+		callers = append(callers, steadyCaller{kind: plainHTTP, node: node, gap: callerGap, send: func(context.Context) error {
 			var reply api.KeyReply
 			err := workloadtest.Post(plain, "https://"+endpoint+"/v1/keys", body, &reply)
 			return wantAnswer(hex.EncodeToString(reply.Key), want, err)
 		}})
 
-		c, err := client.Open(s.path("cluster.json"), client.Config{Root: world.Root(), Attest: evidence, Endpoints: []string{endpoint}})
-		s.check(err)
+		c, err := client.Open(s.filePath("cluster.json"), client.Config{Root: world.Root(), Attest: evidence, Endpoints: []string{endpoint}})
+		s.requireNoError(err)
 		s.T.Cleanup(func() { c.Close() })
-		callers = append(callers, steadyCaller{kind: goClient, node: anyNode, gap: callerGap, ask: func(ctx context.Context) error {
+		callers = append(callers, steadyCaller{kind: goClient, node: anyNode, gap: callerGap, send: func(ctx context.Context) error {
 			key, _, err := c.Key(ctx, request)
 			if err != nil {
 				return err
@@ -85,11 +85,11 @@ func (s *weatherSite) keyCallers() (callers []steadyCaller) {
 }
 
 // commandCaller runs 'claviger key derive' for each request, so it cannot remember which nodes are healthy.
-func (s *weatherSite) commandCaller() steadyCaller {
+func (s *faultCluster) commandCaller() steadyCaller {
 	want := s.DeriveKey("laptop")
-	return steadyCaller{kind: "`claviger key derive`", node: anyNode, gap: time.Second, ask: func(context.Context) error {
+	return steadyCaller{kind: "`claviger key derive`", node: anyNode, gap: time.Second, send: func(context.Context) error {
 		var reply struct{ Key string }
-		out, err := s.command(nil, testcluster.DeriveArgs("laptop")[1:]...)
+		out, err := s.runClaviger(nil, testcluster.DeriveArgs("laptop")[1:]...)
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &reply)
 		}
@@ -97,28 +97,28 @@ func (s *weatherSite) commandCaller() steadyCaller {
 	}}
 }
 
-// newColumn returns the record of a workload on a new machine. It starts nothing.
-func (s *weatherSite) newColumn(n *tenant, id string) *column {
-	return &column{y: s.yearWorld, tenant: n, id: id, machine: s.unique("vm-")}
+// newWorkload returns the record of a workload on a new machine. It starts nothing.
+func (s *faultCluster) newWorkload(n *tenant, id string) *workload {
+	return &workload{env: s.lifecycleEnv, tenant: n, id: id, machine: s.uniqueName("vm-")}
 }
 
 // functionCaller starts a function host, and returns a caller that increments a counter there. The next response reveals a call that was
 // lost or ran twice.
-func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
+func (s *faultCluster) functionCaller(n *tenant) steadyCaller {
 	s.T.Helper()
-	h := newHostUser(s.newColumn(n, "host"), false).(*hostUser)
-	s.check(h.start())
-	s.users = append(s.users, s.watch("host", h.process))
-	s.check(h.initProject())
+	h := newHostDriver(s.newWorkload(n, "host"), false).(*hostDriver)
+	s.requireNoError(h.startWorkload())
+	s.workloadProcesses = append(s.workloadProcesses, s.watchProcess("host", h.process))
+	s.requireNoError(h.initProject())
 	s.WriteFile("host/index.js", "export async function count() { return await kv.increment('calls'); }")
-	s.must("fn", "deploy", "--dir", "host")
+	s.mustRunClaviger("fn", "deploy", "--dir", "host")
 	project, err := functionclient.Open(s.T.Context(), functionclient.Options{
-		Cluster: s.path("cluster.json"), Deployment: s.path("host/deployment.json"), Host: "http://" + h.listen, Runtime: n.policy, Root: s.simWorld().Root(),
+		Cluster: s.filePath("cluster.json"), Deployment: s.filePath("host/deployment.json"), Host: "http://" + h.listen, Runtime: n.policy, Root: s.simWorld().Root(),
 	})
-	s.check(err)
+	s.requireNoError(err)
 	last := 0    // the counter in the last response
 	unknown := 0 // failed calls since then, each of which may have incremented it
-	return steadyCaller{kind: "function, a write", node: anyNode, gap: callerGap, ask: func(ctx context.Context) error {
+	return steadyCaller{kind: "function, a write", node: anyNode, gap: callerGap, send: func(ctx context.Context) error {
 		result, err := project.Client.Call(ctx, "count", []byte("[]"))
 		if err != nil {
 			unknown++
@@ -135,19 +135,19 @@ func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
 
 // appCaller starts the app in testdata/diary, and returns a caller that writes entries. The app stores each entry in three ways: in a map,
 // encrypted with one of its keys, and as a sealed blob.
-func (s *weatherSite) appCaller(n *tenant) steadyCaller {
+func (s *faultCluster) appCaller(n *tenant) steadyCaller {
 	s.T.Helper()
 	buildDiary(s.T)
-	a := newAppUser(s.newColumn(n, "app"), false).(*appUser)
-	s.check(a.start())
-	s.users = append(s.users, s.watch("app", a.process))
+	a := newAppDriver(s.newWorkload(n, "app"), false).(*appDriver)
+	s.requireNoError(a.startWorkload())
+	s.workloadProcesses = append(s.workloadProcesses, s.watchProcess("app", a.process))
 	c, err := appclient.Open(s.T.Context(), appclient.Options{
-		Cluster: s.path("cluster.json"), URL: "http://" + a.listen, App: a.name, Policy: n.policy, Root: s.simWorld().Root(),
+		Cluster: s.filePath("cluster.json"), URL: "http://" + a.listen, App: a.name, Policy: n.policy, Root: s.simWorld().Root(),
 	})
-	s.check(err)
+	s.requireNoError(err)
 	var entries []string
 	ask := func(ctx context.Context) error {
-		text := s.unique("entry-")
+		text := s.uniqueName("entry-")
 		answer, err := c.Call(ctx, "write", fmt.Append(nil, len(entries), " ", text))
 		if err == nil && len(answer) > 0 {
 			err = errors.New(string(answer))
@@ -157,7 +157,7 @@ func (s *weatherSite) appCaller(n *tenant) steadyCaller {
 		}
 		return err
 	}
-	return steadyCaller{kind: "app, a write", node: anyNode, gap: callerGap, ask: ask, audit: func(ctx context.Context) error {
+	return steadyCaller{kind: "app, a write", node: anyNode, gap: callerGap, send: ask, verifyWrites: func(ctx context.Context) error {
 		answer, err := c.Call(ctx, "read", nil)
 		return wantAnswer(string(answer), strings.Join(entries, " "), err)
 	}}
@@ -165,11 +165,11 @@ func (s *weatherSite) appCaller(n *tenant) steadyCaller {
 
 // agentCallers starts an agent, and returns three callers: one encrypts with a transit key that is not cached, one reads a cached secret,
 // and one reads the agent's files.
-func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
+func (s *faultCluster) agentCallers(n *tenant) []steadyCaller {
 	s.T.Helper()
 	agent := s.startAgent(n)
 	web := &http.Client{Timeout: callerDeadline}
-	s.users = append(s.users, agent.Process)
+	s.workloadProcesses = append(s.workloadProcesses, agent.Process)
 	var reply struct {
 		Data struct {
 			Ciphertext string
@@ -178,15 +178,15 @@ func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 	}
 	ciphertexts := map[string]string{} // by the key's name, which is also the plaintext
 	encrypt := func(context.Context) error {
-		name := s.unique("key-")
-		err := agent.door.Send(web, "POST", "transit/encrypt/"+name, agent.door.Token, map[string]any{"plaintext": []byte(name)}, &reply)
+		name := s.uniqueName("key-")
+		err := agent.vault.Send(web, "POST", "transit/encrypt/"+name, agent.vault.Token, map[string]any{"plaintext": []byte(name)}, &reply)
 		if err == nil {
 			ciphertexts[name] = reply.Data.Ciphertext
 		}
 		return err
 	}
 	decryptElsewhere := func(context.Context) error {
-		other := s.startAgent(n).door
+		other := s.startAgent(n).vault
 		for name, ciphertext := range ciphertexts {
 			err := other.Send(web, "POST", "transit/decrypt/"+name, other.Token, map[string]any{"ciphertext": ciphertext}, &reply)
 			if err := wantAnswer(string(reply.Data.Plaintext), name, err); err != nil {
@@ -199,13 +199,13 @@ func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 		var reply struct {
 			Data struct{ Data struct{ Value string } }
 		}
-		err := agent.door.Send(web, "GET", "secret/data/db", agent.door.Token, nil, &reply)
-		return wantAnswer(reply.Data.Data.Value, weatherSecret, err)
+		err := agent.vault.Send(web, "GET", "secret/data/db", agent.vault.Token, nil, &reply)
+		return wantAnswer(reply.Data.Data.Value, shopSecret, err)
 	}
 	return []steadyCaller{
-		{kind: "agent, a transit key that is not cached", node: anyNode, gap: 3 * callerGap, ask: encrypt, audit: decryptElsewhere},
-		{kind: "agent, a secret", node: anyNode, gap: callerGap, ask: readSecret},
-		{kind: "agent, its files", node: anyNode, gap: callerGap, ask: func(context.Context) error { return agent.checkFiles() }},
+		{kind: "agent, a transit key that is not cached", node: anyNode, gap: 3 * callerGap, send: encrypt, verifyWrites: decryptElsewhere},
+		{kind: "agent, a secret", node: anyNode, gap: callerGap, send: readSecret},
+		{kind: "agent, its files", node: anyNode, gap: callerGap, send: func(context.Context) error { return agent.checkFiles() }},
 	}
 }
 
@@ -213,7 +213,7 @@ func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
 func (a runningAgent) checkFiles() error {
 	value, err := os.ReadFile(filepath.Join(a.files, "secrets/db"))
 	both, err2 := os.ReadFile(filepath.Join(a.files, "tls/both.pem"))
-	if err := wantAnswer(string(value), weatherSecret, errors.Join(err, err2)); err != nil {
+	if err := wantAnswer(string(value), shopSecret, errors.Join(err, err2)); err != nil {
 		return err
 	}
 	pair, err := tls.X509KeyPair(both, both)

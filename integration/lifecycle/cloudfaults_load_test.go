@@ -35,25 +35,25 @@ type steadyCaller struct {
 	kind string        // its label in the printed tables
 	node int           // the only node that it uses, or anyNode
 	gap  time.Duration // the pause between two requests
-	ask  func(context.Context) error
-	// audit reads back everything that the caller has written, after the last round. It may be nil.
-	audit func(context.Context) error
+	send func(context.Context) error
+	// verifyWrites reads back everything that the caller has written, after the last round. It may be nil.
+	verifyWrites func(context.Context) error
 }
 
 // loadCounts has the statistics of all callers of one kind.
 type loadCounts struct {
 	requests, failed, wrong int
-	// unserved counts the failures that the test tolerates: those of single-node callers while their node or a quorum was unavailable.
-	unserved int
-	atKilled int // the tolerated failures at a node that was killed
-	longest  time.Duration
+	// tolerated counts the failures that the test tolerates: those of single-node callers while their node or a quorum was unavailable.
+	tolerated int
+	atKilled  int // the tolerated failures at a node that was killed
+	longest   time.Duration
 }
 
 // steadyLoad runs callers in the background, and collects their results.
 type steadyLoad struct {
 	t       testing.TB
 	callers []steadyCaller
-	past    weatherRecord
+	history faultHistory
 	stop    func()
 
 	mu       sync.Mutex
@@ -71,26 +71,26 @@ func startLoad(t testing.TB, callers []steadyCaller) *steadyLoad {
 	for i, c := range callers {
 		running.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(c.gap) {
-				l.request(i)
+				l.sendRequest(i)
 			}
 		})
 	}
 	l.stop = func() { cancel(); running.Wait() }
 	t.Cleanup(l.stop)
 	l.awaitAnswers()
-	if _, failures := l.take(); len(failures) > 0 {
+	if _, failures := l.takeResults(); len(failures) > 0 {
 		t.Fatalf("requests failed before any fault was injected:\n%s", strings.Join(failures, "\n"))
 	}
 	return l
 }
 
-// request sends one request of a caller, and records the result.
-func (l *steadyLoad) request(caller int) {
+// sendRequest sends one request of a caller, and records the result.
+func (l *steadyLoad) sendRequest(caller int) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), callerDeadline)
 	defer cancel()
 	c := l.callers[caller]
 	began := time.Now()
-	err := c.ask(ctx)
+	err := c.send(ctx)
 	took := time.Since(began)
 
 	l.mu.Lock()
@@ -107,8 +107,8 @@ func (l *steadyLoad) request(caller int) {
 		n.wrong++
 	default:
 		n.failed++
-		if away := l.past.nodesAway(began, began.Add(took)); c.node != anyNode && (away[c.node] != nil || len(away) > 1) {
-			n.unserved++
+		if away := l.history.unavailableNodes(began, began.Add(took)); c.node != anyNode && (away[c.node] != nil || len(away) > 1) {
+			n.tolerated++
 			if slices.Contains(away[c.node], nodeKilled) {
 				n.atKilled++
 			}
@@ -135,19 +135,19 @@ func (l *steadyLoad) awaitAnswers() {
 	}
 }
 
-// play injects the faults of a round, and waits until the cluster and the callers have recovered. It returns the callers' results since the
+// runRound injects the faults of a round, and waits until the cluster and the callers have recovered. It returns the callers' results since the
 // previous round.
-func (l *steadyLoad) play(r weatherRound, on stage) (counts map[string]loadCounts, failures []string) {
+func (l *steadyLoad) runRound(r faultRound, on faultTarget) (counts map[string]loadCounts, failures []string) {
 	l.t.Helper()
-	r.play(on, &l.past)
-	on.awaitWhole()
+	r.injectInto(on, &l.history)
+	on.awaitHealthy()
 	l.awaitAnswers()
-	l.past.forget()
-	return l.take()
+	l.history.clearFaults()
+	return l.takeResults()
 }
 
-// take returns the results so far, and resets them.
-func (l *steadyLoad) take() (counts map[string]loadCounts, failures []string) {
+// takeResults returns the results so far, and resets them.
+func (l *steadyLoad) takeResults() (counts map[string]loadCounts, failures []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	counts, failures = l.counts, l.failures
@@ -155,8 +155,8 @@ func (l *steadyLoad) take() (counts map[string]loadCounts, failures []string) {
 	return counts, failures
 }
 
-// kinds returns the kinds of callers, in order.
-func (l *steadyLoad) kinds() (kinds []string) {
+// callerKinds returns the kinds of callers, in order.
+func (l *steadyLoad) callerKinds() (kinds []string) {
 	for _, c := range l.callers {
 		if !slices.Contains(kinds, c.kind) {
 			kinds = append(kinds, c.kind)
@@ -165,7 +165,7 @@ func (l *steadyLoad) kinds() (kinds []string) {
 	return kinds
 }
 
-func (n loadCounts) plus(m loadCounts) loadCounts {
-	return loadCounts{n.requests + m.requests, n.failed + m.failed, n.wrong + m.wrong, n.unserved + m.unserved, n.atKilled + m.atKilled,
+func (n loadCounts) addCounts(m loadCounts) loadCounts {
+	return loadCounts{n.requests + m.requests, n.failed + m.failed, n.wrong + m.wrong, n.tolerated + m.tolerated, n.atKilled + m.atKilled,
 		max(n.longest, m.longest)}
 }

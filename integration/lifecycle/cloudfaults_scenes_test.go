@@ -23,31 +23,31 @@ import (
 // terms.
 
 const (
-	longestScene = 20 * time.Second       // also limits the combined length of two overlapping outages
+	longestFault = 20 * time.Second       // also limits the combined length of two overlapping outages
 	shortPause   = 3 * time.Second        // a node holds requests during such a pause and the following election
-	farApart     = 150 * time.Millisecond // the one-way delay between distant regions
+	highLatency  = 150 * time.Millisecond // the one-way delay between distant regions
 	oneDay       = 24 * time.Hour
 )
 
-var sceneLengths = []time.Duration{300 * time.Millisecond, time.Second, shortPause, 5 * time.Second, 12 * time.Second, longestScene, longestScene}
+var faultLengths = []time.Duration{300 * time.Millisecond, time.Second, shortPause, 5 * time.Second, 12 * time.Second, longestFault, longestFault}
 
-// sceneKind selects the mechanism that injects a fault.
-type sceneKind int
+// faultKind selects the mechanism that injects a fault.
+type faultKind int
 
 const (
-	nodesPaused sceneKind = iota
+	nodesPaused faultKind = iota
 	diskStalls
 	archiveSilent
 	clockWrong
-	nodesApart
+	networkDelayed
 	nodeKilled
-	usersPaused
+	workloadsPaused
 )
 
-// scene describes one fault: what happens, to which nodes, when, and for how long.
-type scene struct {
+// fault describes one fault: what happens, to which nodes, when, and for how long.
+type fault struct {
 	name   string
-	kind   sceneKind
+	kind   faultKind
 	nodes  []int         // relative to the leader: 0 is the leader, 1 and 2 are the followers
 	amount time.Duration // the error of a clock, or the delay between nodes each way
 
@@ -55,42 +55,42 @@ type scene struct {
 }
 
 var (
-	allPaused       = scene{name: "all nodes paused", kind: nodesPaused, nodes: []int{0, 1, 2}}
-	leaderPaused    = scene{name: "the leader paused", kind: nodesPaused, nodes: []int{0}}
-	followerPaused  = scene{name: "a follower paused", kind: nodesPaused, nodes: []int{1}}
-	followersPaused = scene{name: "both followers paused", kind: nodesPaused, nodes: []int{1, 2}}
-	leaderKilled    = scene{name: "the leader killed", kind: nodeKilled, nodes: []int{0}}
-	leaderStalls    = scene{name: "the leader's disk stalls", kind: diskStalls, nodes: []int{0}}
-	followerStalls  = scene{name: "a follower's disk stalls", kind: diskStalls, nodes: []int{2}}
-	archiveStops    = scene{name: "the archive server is silent", kind: archiveSilent, nodes: []int{0, 1, 2}}
-	leaderAhead     = scene{name: "the leader's clock 40 days ahead", kind: clockWrong, nodes: []int{0}, amount: 40 * oneDay}
-	followerAhead   = scene{name: "a follower's clock 40 days ahead", kind: clockWrong, nodes: []int{2}, amount: 40 * oneDay}
-	everyUserPaused = scene{name: "host, app and agent paused", kind: usersPaused}
+	allPaused          = fault{name: "all nodes paused", kind: nodesPaused, nodes: []int{0, 1, 2}}
+	leaderPaused       = fault{name: "the leader paused", kind: nodesPaused, nodes: []int{0}}
+	followerPaused     = fault{name: "a follower paused", kind: nodesPaused, nodes: []int{1}}
+	followersPaused    = fault{name: "both followers paused", kind: nodesPaused, nodes: []int{1, 2}}
+	leaderKilled       = fault{name: "the leader killed", kind: nodeKilled, nodes: []int{0}}
+	leaderStalls       = fault{name: "the leader's disk stalls", kind: diskStalls, nodes: []int{0}}
+	followerStalls     = fault{name: "a follower's disk stalls", kind: diskStalls, nodes: []int{2}}
+	archiveStops       = fault{name: "the archive server is silent", kind: archiveSilent, nodes: []int{0, 1, 2}}
+	leaderAhead        = fault{name: "the leader's clock 40 days ahead", kind: clockWrong, nodes: []int{0}, amount: 40 * oneDay}
+	followerAhead      = fault{name: "a follower's clock 40 days ahead", kind: clockWrong, nodes: []int{2}, amount: 40 * oneDay}
+	allWorkloadsPaused = fault{name: "host, app and agent paused", kind: workloadsPaused}
 
-	weatherScenes = []scene{
-		allPaused, leaderPaused, followerPaused, followersPaused, leaderKilled, apartBy(75 * time.Millisecond), apartBy(farApart),
-		leaderStalls, followerStalls, archiveStops, leaderAhead, followerAhead, everyUserPaused,
+	allFaults = []fault{
+		allPaused, leaderPaused, followerPaused, followersPaused, leaderKilled, latencyFault(75 * time.Millisecond), latencyFault(highLatency),
+		leaderStalls, followerStalls, archiveStops, leaderAhead, followerAhead, allWorkloadsPaused,
 		{name: "the leader's clock an hour ahead", kind: clockWrong, nodes: []int{0}, amount: time.Hour},
 		{name: "the leader's clock a day behind", kind: clockWrong, nodes: []int{0}, amount: -oneDay},
 		{name: "a follower's clock nine years behind", kind: clockWrong, nodes: []int{1}, amount: -9 * 365 * oneDay},
 	}
 )
 
-// apartBy returns a fault that delays all traffic between nodes.
-func apartBy(delay time.Duration) scene {
-	return scene{name: fmt.Sprintf("nodes %v apart", delay), kind: nodesApart, amount: delay}
+// latencyFault returns a fault that delays all traffic between nodes.
+func latencyFault(delay time.Duration) fault {
+	return fault{name: fmt.Sprintf("nodes %v apart", delay), kind: networkDelayed, amount: delay}
 }
 
-// during returns a copy of the fault with this start and length.
-func (s scene) during(start, length time.Duration) scene {
+// withTiming returns a copy of the fault with this start and length.
+func (s fault) withTiming(start, length time.Duration) fault {
 	s.start, s.length = start, length
 	return s
 }
 
-// weatherRound is one fault, or two that overlap. Each round starts with a healthy cluster.
-type weatherRound []scene
+// faultRound is one fault, or two that overlap. Each round starts with a healthy cluster.
+type faultRound []fault
 
-func (r weatherRound) String() string {
+func (r faultRound) String() string {
 	var parts []string
 	for _, s := range r {
 		text := fmt.Sprintf("%s for %v", s.name, s.length)
@@ -102,40 +102,40 @@ func (r weatherRound) String() string {
 	return strings.Join(parts, ", and ")
 }
 
-// weatherSchedule returns a generator of rounds, determined by the seed. Every second round has two faults. The first fault of each round
+// newFaultSchedule returns a generator of rounds, determined by the seed. Every second round has two faults. The first fault of each round
 // is drawn from a shuffled deck, so all faults occur before any repeats.
-func weatherSchedule(seed uint64) (next func() weatherRound) {
+func newFaultSchedule(seed uint64) (next func() faultRound) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	pair := true
-	length := func() time.Duration { return sceneLengths[random.IntN(len(sceneLengths))] }
+	length := func() time.Duration { return faultLengths[random.IntN(len(faultLengths))] }
 	var deck []int
-	return func() weatherRound {
+	return func() faultRound {
 		if len(deck) == 0 {
-			deck = random.Perm(len(weatherScenes))
+			deck = random.Perm(len(allFaults))
 		}
-		first := weatherScenes[deck[0]].during(0, length())
+		first := allFaults[deck[0]].withTiming(0, length())
 		deck = deck[1:]
 		pair = !pair
 		if !pair {
-			return weatherRound{first}
+			return faultRound{first}
 		}
-		others := slices.DeleteFunc(slices.Clone(weatherScenes), func(s scene) bool { return !first.goesWith(s) })
+		others := slices.DeleteFunc(slices.Clone(allFaults), func(s fault) bool { return !first.canOverlap(s) })
 		start := time.Duration(random.Int64N(int64(first.length) / 2)).Truncate(100 * time.Millisecond)
-		second := others[random.IntN(len(others))].during(start, length())
-		if first.stops() && second.stops() {
-			second.length = min(second.length, longestScene-start)
+		second := others[random.IntN(len(others))].withTiming(start, length())
+		if first.isOutage() && second.isOutage() {
+			second.length = min(second.length, longestFault-start)
 		}
-		return weatherRound{first, second}
+		return faultRound{first, second}
 	}
 }
 
-// stops reports whether the fault makes a process or its disk unavailable.
-func (s scene) stops() bool {
-	return s.kind != clockWrong && s.kind != nodesApart
+// isOutage reports whether the fault makes a process or its disk unavailable.
+func (s fault) isOutage() bool {
+	return s.kind != clockWrong && s.kind != networkDelayed
 }
 
-// goesWith reports whether next may start while s is in effect.
-func (s scene) goesWith(next scene) bool {
+// canOverlap reports whether next may start while s is in effect.
+func (s fault) canOverlap(next fault) bool {
 	switch {
 	case s.kind == nodeKilled: // nothing more can happen to that node
 		return !slices.Equal(s.nodes, next.nodes)
@@ -149,7 +149,7 @@ func (s scene) goesWith(next scene) bool {
 // the first rounds cover every fault.
 func TestCloudFaultSchedule(t *testing.T) {
 	t.Parallel()
-	next, again := weatherSchedule(1), weatherSchedule(1)
+	next, again := newFaultSchedule(1), newFaultSchedule(1)
 	seen := map[string]bool{}
 	for i := range 1000 {
 		round := next()
@@ -163,42 +163,42 @@ func TestCloudFaultSchedule(t *testing.T) {
 			if s.length <= 0 {
 				t.Errorf("round %d is %v, want positive lengths", i, round)
 			}
-			if s.stops() && round[0].stops() && s.start+s.length > longestScene {
-				t.Errorf("round %d is %v, want its outages to end within %v", i, round, longestScene)
+			if s.isOutage() && round[0].isOutage() && s.start+s.length > longestFault {
+				t.Errorf("round %d is %v, want its outages to end within %v", i, round, longestFault)
 			}
 		}
 		seen[round[0].name] = true
-		if i+1 == len(weatherScenes) && len(seen) != len(weatherScenes) {
+		if i+1 == len(allFaults) && len(seen) != len(allFaults) {
 			t.Errorf("the first rounds start with %v, want every fault once", seen)
 		}
 	}
 }
 
-// stage is a cluster of three nodes, of Claviger or of Vault, into which faults can be injected.
-type stage interface {
-	// awaitWhole waits until all nodes vote and serve, and returns the leader.
-	awaitWhole() (leader int)
-	// begin starts a fault at these nodes.
-	begin(s scene, nodes []int) (end func())
+// faultTarget is a cluster of three nodes, of Claviger or of Vault, into which faults can be injected.
+type faultTarget interface {
+	// awaitHealthy waits until all nodes vote and serve, and returns the leader.
+	awaitHealthy() (leader int)
+	// startFault starts a fault at these nodes.
+	startFault(s fault, nodes []int) (end func())
 }
 
-// play starts and ends the round's faults at their scheduled times, and returns when the last one has ended.
-func (r weatherRound) play(on stage, past *weatherRecord) {
+// injectInto starts and ends the round's faults at their scheduled times, and returns when the last one has ended.
+func (r faultRound) injectInto(on faultTarget, past *faultHistory) {
 	type step struct {
 		at time.Duration
 		do func()
 	}
 	var steps []step
-	leader := on.awaitWhole()
+	leader := on.awaitHealthy()
 	began := time.Now()
 	for _, s := range r {
 		var nodes []int
 		for _, n := range s.nodes {
 			nodes = append(nodes, (leader+n)%3)
 		}
-		past.add(playedScene{s, nodes, began.Add(s.start)})
+		past.recordFault(injectedFault{s, nodes, began.Add(s.start)})
 		var end func()
-		steps = append(steps, step{s.start, func() { end = on.begin(s, nodes) }}, step{s.start + s.length, func() { end() }})
+		steps = append(steps, step{s.start, func() { end = on.startFault(s, nodes) }}, step{s.start + s.length, func() { end() }})
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
 	for _, s := range steps {
@@ -207,44 +207,44 @@ func (r weatherRound) play(on stage, past *weatherRecord) {
 	}
 }
 
-// playedScene is a fault with its actual nodes and start time.
-type playedScene struct {
-	scene
-	at    []int
-	began time.Time
+// injectedFault is a fault with its actual nodes and start time.
+type injectedFault struct {
+	fault
+	actualNodes []int
+	began       time.Time
 }
 
-// weatherRecord records the faults of the current round, so that a failed request can be matched with them.
-type weatherRecord struct {
+// faultHistory records the faults of the current round, so that a failed request can be matched with them.
+type faultHistory struct {
 	mu     sync.Mutex
-	scenes []playedScene
+	faults []injectedFault
 }
 
-func (r *weatherRecord) add(s playedScene) {
+func (r *faultHistory) recordFault(s injectedFault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.scenes = append(r.scenes, s)
+	r.faults = append(r.faults, s)
 }
 
-func (r *weatherRecord) forget() {
+func (r *faultHistory) clearFaults() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.scenes = nil
+	r.faults = nil
 }
 
-// nodesAway returns the nodes that were unavailable at some time between from and to, with the causes. Short pauses and clock errors of up
+// unavailableNodes returns the nodes that were unavailable at some time between from and to, with the causes. Short pauses and clock errors of up
 // to a day do not count. A killed node counts until the cluster is healthy again.
-func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
+func (r *faultHistory) unavailableNodes(from, to time.Time) map[int][]faultKind {
 	const comeback = 2 * time.Second // a node needs a moment to notice that a fault has ended
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	away := map[int][]sceneKind{}
-	for _, s := range r.scenes {
+	away := map[int][]faultKind{}
+	for _, s := range r.faults {
 		brieflyPaused := s.kind == nodesPaused && s.length <= shortPause
 		smallClockError := s.kind == clockWrong && s.amount.Abs() <= oneDay
 		mild := brieflyPaused || smallClockError
 		over := s.kind != nodeKilled && from.After(s.began.Add(s.length+comeback))
-		for _, node := range s.at {
+		for _, node := range s.actualNodes {
 			if !mild && !over && s.began.Before(to) {
 				away[node] = append(away[node], s.kind)
 			}
@@ -256,7 +256,7 @@ func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
 // pauses suspends processes, as a hypervisor suspends VMs. It counts overlapping pauses, and resumes a process when its last pause ends.
 type pauses map[*processtest.Process]int
 
-func (all pauses) begin(processes ...*processtest.Process) (end func()) {
+func (all pauses) pauseProcesses(processes ...*processtest.Process) (end func()) {
 	for _, p := range processes {
 		all[p]++
 		_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // another fault may have killed it
@@ -281,13 +281,13 @@ func (l *slowLink) delayBy(d time.Duration) (end func()) {
 	return func() { l.delay.Store(0) }
 }
 
-func (l *slowLink) stall() (end func()) {
+func (l *slowLink) stallTraffic() (end func()) {
 	l.stalls.Add(1)
 	return func() { l.stalls.Add(-1) }
 }
 
-// to starts a proxy that forwards to the target through the link, and returns its address.
-func (l *slowLink) to(t testing.TB, target string) string {
+// proxyTo starts a proxy that forwards to the target through the link, and returns its address.
+func (l *slowLink) proxyTo(t testing.TB, target string) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", harness.Address(t))
 	if err != nil {
@@ -307,16 +307,16 @@ func (l *slowLink) to(t testing.TB, target string) string {
 					near.Close()
 					return
 				}
-				go l.carry(near, far)
-				l.carry(far, near)
+				go l.copyDelayed(near, far)
+				l.copyDelayed(far, near)
 			}()
 		}
 	}()
 	return listener.Addr().String()
 }
 
-// carry copies one direction of a connection, with the link's delay and stalls.
-func (l *slowLink) carry(to, from net.Conn) {
+// copyDelayed copies one direction of a connection, with the link's delay and stalls.
+func (l *slowLink) copyDelayed(to, from net.Conn) {
 	type part struct {
 		due  time.Time
 		data []byte

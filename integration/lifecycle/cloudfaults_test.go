@@ -27,11 +27,11 @@ import (
 )
 
 var (
-	weatherTime    = flag.Duration("weather.time", time.Minute, "how long TestCloudFaults begins new rounds")
-	weatherSeed    = flag.Uint64("weather.seed", 1, "the schedule of TestCloudFaults")
-	weatherSkip    = flag.Int("weather.skip", 0, "leave out this many rounds of the schedule, to get to one that has failed")
-	weatherRepeats = flag.Int("weather.repeats", 1, "how often TestLeaderFailoverWithHighLatency kills at each distance, and TestRevocationRemovesAgentFiles shuts out")
-	shutOutCommit  = flag.String("weather.commit", "", "run TestRevocationRemovesAgentFiles with the programs of this commit")
+	faultsTime       = flag.Duration("weather.time", time.Minute, "how long TestCloudFaults begins new rounds")
+	faultsSeed       = flag.Uint64("weather.seed", 1, "the schedule of TestCloudFaults")
+	skippedRounds    = flag.Int("weather.skip", 0, "leave out this many rounds of the schedule, to get to one that has failed")
+	faultRepeats     = flag.Int("weather.repeats", 1, "how often TestLeaderFailoverWithHighLatency kills the leader at each latency, and TestRevocationRemovesAgentFiles revokes a build")
+	revocationCommit = flag.String("weather.commit", "", "run TestRevocationRemovesAgentFiles with the programs of this commit")
 )
 
 // TestCloudFaults pauses nodes, stalls their disks, sets their clocks wrong, adds latency and kills the leader, all under steady load. A
@@ -41,13 +41,13 @@ var (
 // counts these failures separately. doc.go defines the terms of these tests.
 func TestCloudFaults(t *testing.T) {
 	testtier.Release(t)
-	next := weatherSchedule(*weatherSeed)
-	for range *weatherSkip {
+	next := newFaultSchedule(*faultsSeed)
+	for range *skippedRounds {
 		next()
 	}
-	t.Log("seed", *weatherSeed)
-	playWeather(t, func(yield func(weatherRound) bool) {
-		for began := time.Now(); time.Since(began) < *weatherTime && yield(next()); {
+	t.Log("seed", *faultsSeed)
+	runFaultRounds(t, func(yield func(faultRound) bool) {
+		for began := time.Now(); time.Since(began) < *faultsTime && yield(next()); {
 		}
 	})
 }
@@ -55,69 +55,69 @@ func TestCloudFaults(t *testing.T) {
 // TestCloudFaultsWorstCases makes the checks of TestCloudFaults with the hardest pairs of faults, which a random schedule may miss.
 func TestCloudFaultsWorstCases(t *testing.T) {
 	testtier.Release(t)
-	const second, rest = time.Second, longestScene - time.Second
-	rounds := []weatherRound{
-		{allPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
-		{followersPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
-		{archiveStops.during(0, longestScene), leaderKilled.during(second, rest)},
-		{archiveStops.during(0, longestScene), leaderAhead.during(5*second, longestScene)},
-		{leaderKilled.during(0, 5*second), followerPaused.during(0, longestScene)},
-		{followerAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
-		{leaderAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
-		{leaderAhead.during(0, longestScene), allPaused.during(second, longestScene)},
-		{leaderStalls.during(0, longestScene), followerStalls.during(second, rest)},
-		{everyUserPaused.during(0, longestScene), leaderPaused.during(second, rest)},
+	const second, rest = time.Second, longestFault - time.Second
+	rounds := []faultRound{
+		{allPaused.withTiming(0, longestFault), latencyFault(highLatency).withTiming(9*second, longestFault)},
+		{followersPaused.withTiming(0, longestFault), latencyFault(highLatency).withTiming(9*second, longestFault)},
+		{archiveStops.withTiming(0, longestFault), leaderKilled.withTiming(second, rest)},
+		{archiveStops.withTiming(0, longestFault), leaderAhead.withTiming(5*second, longestFault)},
+		{leaderKilled.withTiming(0, 5*second), followerPaused.withTiming(0, longestFault)},
+		{followerAhead.withTiming(0, longestFault), leaderKilled.withTiming(second, 5*second)},
+		{leaderAhead.withTiming(0, longestFault), leaderKilled.withTiming(second, 5*second)},
+		{leaderAhead.withTiming(0, longestFault), allPaused.withTiming(second, longestFault)},
+		{leaderStalls.withTiming(0, longestFault), followerStalls.withTiming(second, rest)},
+		{allWorkloadsPaused.withTiming(0, longestFault), leaderPaused.withTiming(second, rest)},
 	}
-	playWeather(t, slices.Values(rounds[min(*weatherSkip, len(rounds)):]))
+	runFaultRounds(t, slices.Values(rounds[min(*skippedRounds, len(rounds)):]))
 }
 
-// playWeather starts a cluster and all kinds of callers, runs the rounds, and verifies the written data. It logs a table of the results.
-func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
-	s := newWeatherSite(t, "")
-	shop := s.addShop()
+// runFaultRounds starts a cluster and all kinds of callers, runs the rounds, and verifies the written data. It logs a table of the results.
+func runFaultRounds(t *testing.T, schedule iter.Seq[faultRound]) {
+	s := newFaultCluster(t, "")
+	shop := s.addShopTenant()
 	load := startLoad(t, slices.Concat(s.keyCallers(), []steadyCaller{s.commandCaller(), s.functionCaller(shop), s.appCaller(shop)}, s.agentCallers(shop)))
 	rounds := 0
 	total := map[string]loadCounts{}
 	began := time.Now()
 	defer func() {
 		table := "| client | requests | failed | wrong | longest wait |\n|---|---|---|---|---|\n"
-		for _, kind := range load.kinds() {
+		for _, kind := range load.callerKinds() {
 			n := total[kind]
 			table += fmt.Sprintf("| %s | %d | %d | %d | %.1f s |\n", kind, n.requests, n.failed, n.wrong, n.longest.Seconds())
 		}
 		t.Logf("%d rounds in %v:\n%sFailures of plain HTTP while its node or a majority was away: %d. Processes that ended: %d.",
-			rounds, time.Since(began).Round(time.Second), table, total[plainHTTP].unserved, len(s.ended()))
+			rounds, time.Since(began).Round(time.Second), table, total[plainHTTP].tolerated, len(s.unexpectedExits()))
 	}()
 	for round := range schedule {
 		rounds++
-		t.Logf("%s round %d: %v", time.Now().Format("15:04:05.000"), *weatherSkip+rounds, round)
-		counts, failures := load.play(round, s)
+		t.Logf("%s round %d: %v", time.Now().Format("15:04:05.000"), *skippedRounds+rounds, round)
+		counts, failures := load.runRound(round, s)
 		var longest time.Duration
 		for kind, n := range counts {
-			total[kind] = total[kind].plus(n)
+			total[kind] = total[kind].addCounts(n)
 			longest = max(longest, n.longest)
 		}
 		t.Logf("  the longest wait was %.1f s; plain HTTP failed %d times", longest.Seconds(), counts[plainHTTP].failed)
 		wantNoFailures(t, failures)
 	}
 	load.stop()
-	counts, failures := load.take()
+	counts, failures := load.takeResults()
 	for kind, n := range counts {
-		total[kind] = total[kind].plus(n)
+		total[kind] = total[kind].addCounts(n)
 	}
 	wantNoFailures(t, failures)
 	for _, c := range load.callers {
-		if c.audit == nil {
+		if c.verifyWrites == nil {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
-		if err := c.audit(ctx); err != nil {
-			total[c.kind] = total[c.kind].plus(loadCounts{wrong: 1})
+		if err := c.verifyWrites(ctx); err != nil {
+			total[c.kind] = total[c.kind].addCounts(loadCounts{wrong: 1})
 			t.Errorf("%s: read back the written data: %v", c.kind, err)
 		}
 		cancel()
 	}
-	s.awaitWhole()
+	s.awaitHealthy()
 }
 
 func wantNoFailures(t *testing.T, failures []string) {
@@ -131,35 +131,35 @@ func wantNoFailures(t *testing.T, failures []string) {
 // test prints the failover times but sets no limit for them, because split votes make them random.
 func TestLeaderFailoverWithHighLatency(t *testing.T) {
 	testtier.Release(t)
-	s := newWeatherSite(t, "")
+	s := newFaultCluster(t, "")
 	load, others := startLoad(t, s.keyCallers()), s.keyCallers()
 	probe := others[slices.IndexFunc(others, func(c steadyCaller) bool { return c.kind == goClient })]
 	table := "| each way | terms | requests | failed | first answer after |\n|---|---|---|---|---|\n"
-	for _, delay := range []time.Duration{0, 30 * time.Millisecond, 75 * time.Millisecond, farApart} {
+	for _, delay := range []time.Duration{0, 30 * time.Millisecond, 75 * time.Millisecond, highLatency} {
 		var terms, times []string
 		var total loadCounts
-		for range *weatherRepeats {
-			together := s.network.delayBy(delay)
-			s.check(probe.ask(t.Context()))
+		for range *faultRepeats {
+			removeLatency := s.network.delayBy(delay)
+			s.requireNoError(probe.send(t.Context()))
 			time.Sleep(3 * time.Second) // the nodes adapt to the latency, and the probe discovers the members
-			leader := s.awaitWhole()
+			leader := s.awaitHealthy()
 			survivor := (leader + 1) % 3
-			before := s.term(survivor)
+			before := s.raftTerm(survivor)
 
 			killed := time.Now()
-			load.past.add(playedScene{leaderKilled, []int{leader}, killed})
-			restart := s.begin(leaderKilled, []int{leader})
+			load.history.recordFault(injectedFault{leaderKilled, []int{leader}, killed})
+			restart := s.startFault(leaderKilled, []int{leader})
 			ctx, cancel := context.WithTimeout(t.Context(), callerDeadline)
-			s.check(probe.ask(ctx))
+			s.requireNoError(probe.send(ctx))
 			cancel()
 			times = append(times, fmt.Sprintf("%.1f", time.Since(killed).Seconds()))
-			terms = append(terms, fmt.Sprint(s.term(survivor)-before))
+			terms = append(terms, fmt.Sprint(s.raftTerm(survivor)-before))
 
-			together()
+			removeLatency()
 			restart()
-			counts, failures := load.play(nil, s)
+			counts, failures := load.runRound(nil, s)
 			wantNoFailures(t, failures)
-			total = total.plus(counts[goClient]).plus(counts[plainHTTP])
+			total = total.addCounts(counts[goClient]).addCounts(counts[plainHTTP])
 		}
 		table += fmt.Sprintf("| %v | %s | %d | %d | %s s |\n", delay, strings.Join(terms, ", "), total.requests-total.atKilled,
 			total.failed-total.atKilled, strings.Join(times, ", "))
@@ -167,10 +167,10 @@ func TestLeaderFailoverWithHighLatency(t *testing.T) {
 	t.Logf("without the requests that only the killed node could answer:\n%s", table)
 }
 
-func (s *weatherSite) term(node int) float64 {
+func (s *faultCluster) raftTerm(node int) float64 {
 	s.T.Helper()
-	m, err := testcluster.Metrics(s.seats[node].admin)
-	s.check(err)
+	m, err := testcluster.Metrics(s.addresses[node].admin)
+	s.requireNoError(err)
 	return m["claviger_raft_term"]
 }
 
@@ -180,29 +180,29 @@ func TestRevocationRemovesAgentFiles(t *testing.T) {
 	testtier.Release(t)
 	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/reference/agent.md
 	release := ""
-	if *shutOutCommit != "" {
-		repo.BuildRelease(t, *shutOutCommit, "claviger", "clavigerd-sim", "claviger-archive")
-		release = "-" + (*shutOutCommit)[:7]
+	if *revocationCommit != "" {
+		repo.BuildRelease(t, *revocationCommit, "claviger", "clavigerd-sim", "claviger-archive")
+		release = "-" + (*revocationCommit)[:7]
 	}
-	s := newWeatherSite(t, release)
-	shop := s.addShop()
+	s := newFaultCluster(t, release)
+	shop := s.addShopTenant()
 	var times []time.Duration
-	for i := range *weatherRepeats {
+	for i := range *faultRepeats {
 		agent := s.startAgent(shop)
-		s.check(agent.checkFiles())
-		time.Sleep(probeInterval * time.Duration(i) / time.Duration(*weatherRepeats)) // varies the time until the agent's next probe
+		s.requireNoError(agent.checkFiles())
+		time.Sleep(probeInterval * time.Duration(i) / time.Duration(*faultRepeats)) // varies the time until the agent's next probe
 		s.version++
-		s.allow(shop, s.version)
-		shutOut := time.Now()
+		s.allowVersions(shop, s.version)
+		revokedAt := time.Now()
 		for _, name := range []string{"secrets/db", "tls/key.pem"} {
-			for ; time.Since(shutOut) < harness.Timeout; time.Sleep(5 * time.Millisecond) {
+			for ; time.Since(revokedAt) < harness.Timeout; time.Sleep(5 * time.Millisecond) {
 				if _, err := os.Stat(filepath.Join(agent.files, name)); errors.Is(err, fs.ErrNotExist) {
 					break
 				}
 			}
 		}
-		times = append(times, time.Since(shutOut).Round(10*time.Millisecond))
-		s.kill(agent.Process)
+		times = append(times, time.Since(revokedAt).Round(10*time.Millisecond))
+		s.killProcess(agent.Process)
 	}
 	slices.Sort(times)
 	if slices.Max(times) > promised {
@@ -220,24 +220,24 @@ func BenchmarkWeatherBesideVault(b *testing.B) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
-	rounds := []weatherRound{
-		{allPaused.during(0, time.Second)},
-		{leaderPaused.during(0, shortPause)},
-		{followersPaused.during(0, shortPause)},
-		{followerPaused.during(0, longestScene)},
-		{leaderPaused.during(0, longestScene)},
-		{followersPaused.during(0, longestScene)},
-		{allPaused.during(0, longestScene)},
-		{leaderKilled.during(0, longestScene)},
-		{apartBy(farApart).during(0, longestScene), leaderKilled.during(3*time.Second, 17*time.Second)},
+	rounds := []faultRound{
+		{allPaused.withTiming(0, time.Second)},
+		{leaderPaused.withTiming(0, shortPause)},
+		{followersPaused.withTiming(0, shortPause)},
+		{followerPaused.withTiming(0, longestFault)},
+		{leaderPaused.withTiming(0, longestFault)},
+		{followersPaused.withTiming(0, longestFault)},
+		{allPaused.withTiming(0, longestFault)},
+		{leaderKilled.withTiming(0, longestFault)},
+		{latencyFault(highLatency).withTiming(0, longestFault), leaderKilled.withTiming(3*time.Second, 17*time.Second)},
 	}
 	head, rows := "| failed of all requests; the longest wait |", make([]string, len(rounds))
-	measure := func(b *testing.B, on stage, callers []steadyCaller) {
+	measure := func(b *testing.B, on faultTarget, callers []steadyCaller) {
 		load := startLoad(b, callers)
-		head += " " + strings.Join(load.kinds(), " | ") + " |"
+		head += " " + strings.Join(load.callerKinds(), " | ") + " |"
 		for i, round := range rounds {
-			counts, _ := load.play(round, on)
-			for _, kind := range load.kinds() {
+			counts, _ := load.runRound(round, on)
+			for _, kind := range load.callerKinds() {
 				n := counts[kind]
 				if n.wrong > 0 {
 					b.Errorf("%s, %v: %d wrong answers", kind, round, n.wrong)
@@ -248,13 +248,13 @@ func BenchmarkWeatherBesideVault(b *testing.B) {
 		b.ReportMetric(0, "ns/op")
 	}
 	b.Run("Claviger", func(b *testing.B) {
-		s := newWeatherSite(b, "")
+		s := newFaultCluster(b, "")
 		measure(b, s, s.keyCallers())
 	})
 	b.Run("Vault", func(b *testing.B) {
-		s := &vaultStage{b: b, paused: pauses{}}
-		s.Vault = vaulttest.Start(b, func(address string) string { return s.network.to(b, address) })
-		measure(b, s, s.callers())
+		s := &vaultTarget{b: b, paused: pauses{}}
+		s.Vault = vaulttest.Start(b, func(address string) string { return s.network.proxyTo(b, address) })
+		measure(b, s, s.startCallers())
 	})
 	table := head + "\n" + strings.Repeat("|---", strings.Count(head, "|")-1) + "|\n"
 	for i, round := range rounds {
@@ -263,15 +263,15 @@ func BenchmarkWeatherBesideVault(b *testing.B) {
 	fmt.Print(table) // go test does not show the log of a benchmark that has parts
 }
 
-// vaultStage injects faults into a Vault cluster.
-type vaultStage struct {
+// vaultTarget injects faults into a Vault cluster.
+type vaultTarget struct {
 	*vaulttest.Vault
 	b       *testing.B
 	network slowLink
 	paused  pauses
 }
 
-func (s *vaultStage) awaitWhole() (leader int) {
+func (s *vaultTarget) awaitHealthy() (leader int) {
 	s.b.Helper()
 	admin := s.NewClient()
 	defer admin.CloseIdleConnections()
@@ -287,7 +287,7 @@ func (s *vaultStage) awaitWhole() (leader int) {
 			return err
 		}
 		if !state.Data.Healthy || len(state.Data.Voters) != 3 {
-			return fmt.Errorf("the cluster is not whole: %+v", state.Data)
+			return fmt.Errorf("the cluster is not healthy: %+v", state.Data)
 		}
 		_, err := fmt.Sscanf(state.Data.Leader, "node-%d", &leader)
 		return err
@@ -295,15 +295,15 @@ func (s *vaultStage) awaitWhole() (leader int) {
 	return leader
 }
 
-func (s *vaultStage) begin(sc scene, nodes []int) (end func()) {
+func (s *vaultTarget) startFault(sc fault, nodes []int) (end func()) {
 	var processes []*processtest.Process
 	for _, node := range nodes {
 		processes = append(processes, s.Nodes[node])
 	}
 	switch sc.kind {
 	case nodesPaused:
-		return s.paused.begin(processes...)
-	case nodesApart:
+		return s.paused.pauseProcesses(processes...)
+	case networkDelayed:
 		return s.network.delayBy(sc.amount)
 	case nodeKilled:
 		processes[0].Kill()
@@ -315,9 +315,9 @@ func (s *vaultStage) begin(sc scene, nodes []int) (end func()) {
 	panic(sc.name)
 }
 
-// callers returns two callers for each node. One writes, which Vault replicates as Claviger does a key release. The other decrypts, which
+// startCallers returns two callers for each node. One writes, which Vault replicates as Claviger does a key release. The other decrypts, which
 // needs no replication.
-func (s *vaultStage) callers() (callers []steadyCaller) {
+func (s *vaultTarget) startCallers() (callers []steadyCaller) {
 	s.b.Helper()
 	program := harness.Program{Package: ".", Dir: "testdata/vaultcaller"}.Install(s.b, "vaultcaller")
 	const plaintext = "c2VjcmV0"
@@ -327,10 +327,10 @@ func (s *vaultStage) callers() (callers []steadyCaller) {
 		if err != nil {
 			s.b.Fatal(err)
 		}
-		callers = append(callers, steadyCaller{kind: "Vault, a write to KV", node: node, gap: callerGap, ask: func(context.Context) error {
+		callers = append(callers, steadyCaller{kind: "Vault, a write to KV", node: node, gap: callerGap, send: func(context.Context) error {
 			_, err := write(fmt.Sprint("kv/data/caller-", node), `{"data":{"password":"secret"}}`)
 			return err
-		}}, steadyCaller{kind: "Vault, a decryption", node: node, gap: callerGap, ask: func(context.Context) error {
+		}}, steadyCaller{kind: "Vault, a decryption", node: node, gap: callerGap, send: func(context.Context) error {
 			data, err := read("transit/decrypt/app", fmt.Sprintf(`{"ciphertext":%q}`, encrypted["ciphertext"]))
 			return wantAnswer(fmt.Sprint(data["plaintext"]), plaintext, err)
 		}})
@@ -339,7 +339,7 @@ func (s *vaultStage) callers() (callers []steadyCaller) {
 }
 
 // startCaller starts testdata/vaultcaller for one node.
-func (s *vaultStage) startCaller(program, url string) (ask func(path, body string) (map[string]any, error)) {
+func (s *vaultTarget) startCaller(program, url string) (ask func(path, body string) (map[string]any, error)) {
 	s.b.Helper()
 	cmd := exec.Command(program)
 	cmd.Env, cmd.Stderr = []string{"VAULT_ADDR=" + url, "VAULT_TOKEN=" + s.RootToken, "VAULT_CACERT=" + filepath.Join(s.Dir, "ca.pem")}, os.Stderr

@@ -15,219 +15,219 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// yearEvent is an operation that workloads must survive, and a row of the tables in keylifecycle.md. Its function follows the manual's
+// lifecycleEvent is an operation that workloads must survive, and a row of the tables in keylifecycle.md. Its function follows the manual's
 // procedure. If interrupt is true, it also kills processes halfway through. doc.go defines the other terms.
-type yearEvent struct {
+type lifecycleEvent struct {
 	name string
-	play func(y *yearWorld, interrupt bool)
+	play func(env *lifecycleEnv, interrupt bool)
 }
 
 var (
-	moveEvent       = yearEvent{"move", (*yearWorld).move}
-	firmwareEvent   = yearEvent{"new firmware", (*yearWorld).newFirmware}
-	kernelEvent     = yearEvent{"new kernel", (*yearWorld).newKernel}
-	releaseEvent    = yearEvent{"new release", (*yearWorld).newRelease}
-	rotationEvent   = yearEvent{"rotation", (*yearWorld).rotate}
-	retirementEvent = yearEvent{"retirement", (*yearWorld).retire}
-	recoveryEvent   = yearEvent{"recovery", (*yearWorld).recoverCluster}
-	restoreEvent    = yearEvent{"restore", (*yearWorld).restore}
+	rescheduleEvent = lifecycleEvent{"move", (*lifecycleEnv).rescheduleMachines}
+	firmwareEvent   = lifecycleEvent{"new firmware", (*lifecycleEnv).updateFirmware}
+	kernelEvent     = lifecycleEvent{"new kernel", (*lifecycleEnv).updateKernel}
+	releaseEvent    = lifecycleEvent{"new release", (*lifecycleEnv).updateRelease}
+	rotationEvent   = lifecycleEvent{"rotation", (*lifecycleEnv).rotateKeys}
+	retirementEvent = lifecycleEvent{"retirement", (*lifecycleEnv).retireOldestVersion}
+	recoveryEvent   = lifecycleEvent{"recovery", (*lifecycleEnv).recoverCluster}
+	restoreEvent    = lifecycleEvent{"restore", (*lifecycleEnv).restoreBackups}
 
-	yearEvents = []yearEvent{moveEvent, firmwareEvent, kernelEvent, releaseEvent, rotationEvent, retirementEvent, recoveryEvent, restoreEvent}
+	allEvents = []lifecycleEvent{rescheduleEvent, firmwareEvent, kernelEvent, releaseEvent, rotationEvent, retirementEvent, recoveryEvent, restoreEvent}
 )
 
-// move restarts one node and all workloads on new machines. Each call takes the next node.
-func (y *yearWorld) move(interrupt bool) {
-	slot := yearSlots[y.moves%len(yearSlots)]
-	y.moves++
-	y.Nodes[slot].Kill()
+// rescheduleMachines restarts one node and all workloads on new machines. Each call takes the next node.
+func (env *lifecycleEnv) rescheduleMachines(interrupt bool) {
+	slot := nodeSlots[env.moves%len(nodeSlots)]
+	env.moves++
+	env.Nodes[slot].Kill()
 	if interrupt {
-		y.slots[slot].machine = y.unique("vm-")
-		y.launchNode(slot, "", []string{"msg="})
-		y.killUsers()
-		y.Nodes[slot].Kill()
+		env.slots[slot].machine = env.uniqueName("vm-")
+		env.launchNode(slot, "", []string{"msg="})
+		env.crashWorkloads()
+		env.Nodes[slot].Kill()
 	}
-	y.slots[slot].machine = y.unique("vm-")
-	y.bootNode(slot)
-	for _, c := range y.users() {
-		c.machine = y.unique("vm-")
+	env.slots[slot].machine = env.uniqueName("vm-")
+	env.bootNode(slot)
+	for _, w := range env.allWorkloads() {
+		w.machine = env.uniqueName("vm-")
 	}
-	y.restartUsers()
+	env.restartWorkloads()
 }
 
-// restartUsers restarts the workloads that have a policy. It only stops the others, because they may be unable to start with a new image.
-func (y *yearWorld) restartUsers() {
-	y.each(func(c *column) error {
-		c.stop(syscall.SIGTERM)
-		if c.tenant.policy == "" {
+// restartWorkloads restarts the workloads that have a policy. It only stops the others, because they may be unable to start with a new image.
+func (env *lifecycleEnv) restartWorkloads() {
+	env.forEachWorkload(func(w *workload) error {
+		w.stopWith(syscall.SIGTERM)
+		if w.tenant.policy == "" {
 			return nil
 		}
-		return c.start()
+		return w.startWorkload()
 	})
 }
 
-func (y *yearWorld) killUsers() {
-	y.each(func(c *column) error { return c.restart(syscall.SIGKILL) })
+func (env *lifecycleEnv) crashWorkloads() {
+	env.forEachWorkload(func(w *workload) error { return w.restartWith(syscall.SIGKILL) })
 }
 
-func (y *yearWorld) killLeader() {
-	leader := y.AwaitVoters(len(yearSlots))
-	y.Nodes[leader].Kill()
-	y.bootNode(leader)
+func (env *lifecycleEnv) killLeader() {
+	leader := env.AwaitVoters(len(nodeSlots))
+	env.Nodes[leader].Kill()
+	env.bootNode(leader)
 }
 
 // restartNodes restarts one node after the other.
-func (y *yearWorld) restartNodes(interrupt bool) {
-	for i, slot := range yearSlots {
-		y.StopNode(slot)
-		y.bootNode(slot)
-		y.AwaitVoters(len(yearSlots))
+func (env *lifecycleEnv) restartNodes(interrupt bool) {
+	for i, slot := range nodeSlots {
+		env.StopNode(slot)
+		env.bootNode(slot)
+		env.AwaitVoters(len(nodeSlots))
 		if interrupt && i == 0 {
-			y.killLeader()
+			env.killLeader()
 		}
 	}
 }
 
-// newFirmware simulates a planned firmware update: the provider announces it, operators and approvers allow it, and then it is installed.
-func (y *yearWorld) newFirmware(interrupt bool) {
-	y.announceFirmware(interrupt)
-	y.installFirmware(interrupt)
+// updateFirmware simulates a planned firmware update: the provider announces it, operators and approvers allow it, and then it is installed.
+func (env *lifecycleEnv) updateFirmware(interrupt bool) {
+	env.announceFirmware(interrupt)
+	env.installFirmware(interrupt)
 }
 
-func (y *yearWorld) announceFirmware(bool) {
-	y.endorsement = y.unique("endorsement-")
-	y.must("sim", "firmware", "--announce", y.endorsement)
-	y.must("cluster", "firmware", y.endorsement, "--key", "operator.key")
-	y.letFirmwareIn()
+func (env *lifecycleEnv) announceFirmware(bool) {
+	env.endorsement = env.uniqueName("endorsement-")
+	env.mustRunClaviger("sim", "firmware", "--announce", env.endorsement)
+	env.mustRunClaviger("cluster", "firmware", env.endorsement, "--key", "operator.key")
+	env.allowFirmware()
 }
 
-// letFirmwareIn allows the announced firmware for the builds of all policies.
-func (y *yearWorld) letFirmwareIn() {
-	for _, n := range y.governed() {
-		y.must("policy", "firmware", n.policyName(), y.endorsement, "--key", "approver")
+// allowFirmware allows the announced firmware for the builds of all policies.
+func (env *lifecycleEnv) allowFirmware() {
+	for _, n := range env.tenantsWithPolicy() {
+		env.mustRunClaviger("policy", "firmware", n.policyName(), env.endorsement, "--key", "approver")
 	}
 }
 
-func (y *yearWorld) installFirmware(interrupt bool) {
-	y.must("sim", "firmware")
-	y.endorsement = ""
-	y.firmware++
+func (env *lifecycleEnv) installFirmware(interrupt bool) {
+	env.mustRunClaviger("sim", "firmware")
+	env.endorsement = ""
+	env.firmware++
 	if interrupt {
-		y.killUsers()
+		env.crashWorkloads()
 	}
-	y.restartNodes(interrupt)
-	y.restartUsers()
+	env.restartNodes(interrupt)
+	env.restartWorkloads()
 }
 
-// newKernel allows the next version of the workloads' images, restarts the workloads with it, and revokes the old version.
-func (y *yearWorld) newKernel(interrupt bool) {
-	for _, n := range y.governed() {
-		y.allow(n, y.version, y.version+1)
+// updateKernel allows the next version of the workloads' images, restarts the workloads with it, and revokes the old version.
+func (env *lifecycleEnv) updateKernel(interrupt bool) {
+	for _, n := range env.tenantsWithPolicy() {
+		env.allowVersions(n, env.version, env.version+1)
 	}
-	y.version++
+	env.version++
 	if interrupt {
-		y.killLeader()
-		y.killUsers()
+		env.killLeader()
+		env.crashWorkloads()
 	}
-	y.restartUsers()
-	for _, n := range y.governed() {
-		y.allow(n, y.version)
+	env.restartWorkloads()
+	for _, n := range env.tenantsWithPolicy() {
+		env.allowVersions(n, env.version)
 	}
-	if y.endorsement != "" {
-		y.letFirmwareIn()
+	if env.endorsement != "" {
+		env.allowFirmware()
 	}
 }
 
-// newRelease installs a software release, first on the nodes and then in the workloads.
-func (y *yearWorld) newRelease(interrupt bool) {
-	y.nodeVersion++
-	next := []string{y.build(y.vm, nodeImage, y.nodeVersion)}
-	if y.endorsement != "" {
-		next = append(next, sim.Image{Kind: y.vm, Name: nodeImage, Version: fmt.Sprint(y.nodeVersion), Firmware: y.firmware + 1}.Constraint())
+// updateRelease installs a software release, first on the nodes and then in the workloads.
+func (env *lifecycleEnv) updateRelease(interrupt bool) {
+	env.nodeVersion++
+	next := []string{env.imageConstraint(env.vm, nodeImage, env.nodeVersion)}
+	if env.endorsement != "" {
+		next = append(next, sim.Image{Kind: env.vm, Name: nodeImage, Version: fmt.Sprint(env.nodeVersion), Firmware: env.firmware + 1}.Constraint())
 	}
 	slices.Sort(next)
 	args := []string{"cluster", "policy", "--key", "operator.key"}
 	for _, line := range next {
 		args = append(args, "--add", line)
 	}
-	for _, old := range y.NodePolicy() {
+	for _, old := range env.NodePolicy() {
 		flag := "--remove" // no machine has this entry's firmware any more
-		if y.onAWS() || slices.ContainsFunc(next, func(line string) bool { return strings.Fields(line)[0] == strings.Fields(old)[0] }) {
+		if env.onAWS() || slices.ContainsFunc(next, func(line string) bool { return strings.Fields(line)[0] == strings.Fields(old)[0] }) {
 			flag = "--then-remove"
 		}
 		args = append(args, flag, old)
 	}
-	y.must(args...)
-	y.restartNodes(interrupt)
-	y.newKernel(interrupt)
-	y.check(keepTrying(func() error {
-		if now := y.NodePolicy(); !slices.Equal(now, next) {
-			return fmt.Errorf("the old build of the nodes has not ended: %q", now)
+	env.mustRunClaviger(args...)
+	env.restartNodes(interrupt)
+	env.updateKernel(interrupt)
+	env.requireNoError(keepTrying(func() error {
+		if now := env.NodePolicy(); !slices.Equal(now, next) {
+			return fmt.Errorf("the node policy still allows the old build: %q", now)
 		}
 		return nil
 	}))
 }
 
-// rotate rotates the keys of all policies. It does not wait for the stores, so the next event may find them still re-encrypting.
-func (y *yearWorld) rotate(interrupt bool) {
+// rotateKeys rotates the keys of all policies. It does not wait for the stores, so the next event may find them still re-encrypting.
+func (env *lifecycleEnv) rotateKeys(interrupt bool) {
 	if interrupt {
-		y.rotateAndFreeze()
-		y.each(func(c *column) error { c.stop(syscall.SIGKILL); return nil })
-		y.killLeader()
-		y.each((*column).start)
+		env.rotateAndFreeze()
+		env.forEachWorkload(func(w *workload) error { w.stopWith(syscall.SIGKILL); return nil })
+		env.killLeader()
+		env.forEachWorkload((*workload).startWorkload)
 		return
 	}
-	for _, n := range y.governed() {
-		y.must("key", "rotate", n.policyName(), "--key", "approver")
+	for _, n := range env.tenantsWithPolicy() {
+		env.mustRunClaviger("key", "rotate", n.policyName(), "--key", "approver")
 		n.counter++
 	}
 }
 
 // rotateAndFreeze rotates the keys, and suspends each app and function host with SIGSTOP while it re-encrypts its stores.
-func (y *yearWorld) rotateAndFreeze() {
+func (env *lifecycleEnv) rotateAndFreeze() {
 	frozen := make(chan error, 1)
-	before := map[*column]int{}
-	y.eachStore(func(c *column) error { return c.keyUser.(interface{ fill() error }).fill() })
-	for _, c := range y.storeUsers() {
+	before := map[*workload]int{}
+	env.forEachStore(func(w *workload) error { return w.workloadDriver.(interface{ writeBallast() error }).writeBallast() })
+	for _, w := range env.storeWorkloads() {
 		var err error
-		before[c], err = c.stores().output()
-		y.check(err)
+		before[w], err = w.asStore().countWrittenBytes()
+		env.requireNoError(err)
 	}
 	go func() {
-		frozen <- inParallel(y.storeUsers(), func(c *column) error { return c.stores().freezeInRotation(before[c]) })
+		frozen <- inParallel(env.storeWorkloads(), func(w *workload) error { return w.asStore().freezeInRotation(before[w]) })
 	}()
-	y.rotate(false)
-	y.check(<-frozen)
-	for _, c := range y.storeUsers() {
-		if c.stores().hasMoved() {
-			y.T.Logf("%s was too fast: its rotation was over before the signal", c.id)
+	env.rotateKeys(false)
+	env.requireNoError(<-frozen)
+	for _, w := range env.storeWorkloads() {
+		if w.asStore().isReencrypted() {
+			env.T.Logf("%s was too fast: its rotation was over before the signal", w.id)
 		}
 	}
 }
 
-func (y *yearWorld) storeUsers() []*column {
-	return slices.DeleteFunc(y.users(), func(c *column) bool { return c.stores() == nil })
+func (env *lifecycleEnv) storeWorkloads() []*workload {
+	return slices.DeleteFunc(env.allWorkloads(), func(w *workload) bool { return w.asStore() == nil })
 }
 
-func (y *yearWorld) eachStore(do func(*column) error) {
-	y.T.Helper()
-	y.check(inParallel(y.storeUsers(), do))
+func (env *lifecycleEnv) forEachStore(do func(*workload) error) {
+	env.T.Helper()
+	env.requireNoError(inParallel(env.storeWorkloads(), do))
 }
 
-// retire retires the oldest key version of each policy.
-func (y *yearWorld) retire(interrupt bool) {
-	for _, n := range y.governed() {
-		y.retireUpTo(n, n.oldest, interrupt)
+// retireOldestVersion retires the oldest key version of each policy.
+func (env *lifecycleEnv) retireOldestVersion(interrupt bool) {
+	for _, n := range env.tenantsWithPolicy() {
+		env.retireUpTo(n, n.oldest, interrupt)
 	}
 	if interrupt {
-		y.killLeader()
-		y.killUsers()
+		env.killLeader()
+		env.crashWorkloads()
 	}
 }
 
 // tryRetirement runs 'key retire' once, and returns its output and whether it retired the version.
-func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
-	y.T.Helper()
-	out, err := y.command(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
+func (env *lifecycleEnv) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
+	env.T.Helper()
+	out, err := env.runClaviger(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
 	if err != nil {
 		return err.Error(), false
 	}
@@ -237,91 +237,91 @@ func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (outp
 
 // retireUpTo repeats 'key retire' until it succeeds. When a refusal names a workload, that workload's admin re-encrypts its data. Stores
 // re-encrypt themselves. Afterwards each workload takes a new backup, because the retirement makes earlier ones unreadable.
-func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
-	y.T.Helper()
-	moved := map[*column]bool{}
-	y.check(keepTrying(func() error {
+func (env *lifecycleEnv) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
+	env.T.Helper()
+	moved := map[*workload]bool{}
+	env.requireNoError(keepTrying(func() error {
 		var done bool
-		if output, done = y.tryRetirement(n, counter, flags...); done {
+		if output, done = env.tryRetirement(n, counter, flags...); done {
 			return nil
 		}
-		named := slices.DeleteFunc(slices.Clone(n.users), func(c *column) bool { return moved[c] || !strings.Contains(output, c.holder()) })
-		for _, c := range named {
-			moved[c] = true
+		named := slices.DeleteFunc(slices.Clone(n.workloads), func(w *workload) bool { return moved[w] || !strings.Contains(output, w.holderName()) })
+		for _, w := range named {
+			moved[w] = true
 		}
-		y.check(inParallel(named, func(c *column) error { return c.reencrypt(interrupt) }))
+		env.requireNoError(inParallel(named, func(w *workload) error { return w.reencryptData(interrupt) }))
 		return errors.New(output)
 	}))
-	y.check(inParallel(n.users, (*column).save))
+	env.requireNoError(inParallel(n.workloads, (*workload).saveBackup))
 	return output
 }
 
 // recoverCluster kills all nodes at once, and recovers the cluster from their archives. If there is a join key, the nodes restart on new
 // machines. The workloads keep running.
-func (y *yearWorld) recoverCluster(interrupt bool) { y.recoverWith(interrupt) }
+func (env *lifecycleEnv) recoverCluster(interrupt bool) { env.recoverWith(interrupt) }
 
 // recoverWith is recoverCluster with additional flags for 'cluster recover approve'.
-func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
-	known := []string{"--root", "root.pem", "--cluster-id", y.field("cluster_id", "cluster", "status")}
-	for _, constraint := range y.NodePolicy() {
+func (env *lifecycleEnv) recoverWith(interrupt bool, flags ...string) {
+	known := []string{"--root", "root.pem", "--cluster-id", env.queryJSONField("cluster_id", "cluster", "status")}
+	for _, constraint := range env.NodePolicy() {
 		known = append(known, "--constraint", constraint)
 	}
 	var archives []string
-	for _, slot := range yearSlots {
-		if y.Nodes[slot].Lives() {
-			y.check(y.Nodes[slot].Cmd.Process.Kill())
+	for _, slot := range nodeSlots {
+		if env.Nodes[slot].Lives() {
+			env.requireNoError(env.Nodes[slot].Cmd.Process.Kill())
 		}
 	}
-	for _, slot := range yearSlots {
-		<-y.Nodes[slot].Done()
-		archives = append(archives, y.slots[slot].data)
-		if y.joinKey != "" {
-			y.slots[slot].machine = y.unique("vm-")
+	for _, slot := range nodeSlots {
+		<-env.Nodes[slot].Done()
+		archives = append(archives, env.slots[slot].data)
+		if env.joinKey != "" {
+			env.slots[slot].machine = env.uniqueName("vm-")
 		}
 	}
-	report := y.returnShares(archives, known)
+	report := env.returnShares(archives, known)
 	if interrupt {
-		y.Nodes["a"].Kill()
-		report = y.returnShares(archives, known)
+		env.Nodes["a"].Kill()
+		report = env.returnShares(archives, known)
 	}
 	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", report, "--destroyed", "all"}, known, flags)
-	if y.joinKey != "" {
-		approve = append(approve, "--moves-by", y.joinKey, "--moves-allow", "100")
+	if env.joinKey != "" {
+		approve = append(approve, "--moves-by", env.joinKey, "--moves-allow", "100")
 	}
-	y.must(slices.Concat(approve, []string{"--statement", y.field("statement_sha256", approve...), "--key", "operator.key"})...)
-	y.generation++
-	y.check(y.Nodes["a"].Await(harness.Timeout, "msg=ready"))
-	y.bootNode("b")
-	y.bootNode("c")
-	y.AwaitVoters(len(yearSlots))
+	env.mustRunClaviger(slices.Concat(approve, []string{"--statement", env.queryJSONField("statement_sha256", approve...), "--key", "operator.key"})...)
+	env.generation++
+	env.requireNoError(env.Nodes["a"].Await(harness.Timeout, "msg=ready"))
+	env.bootNode("b")
+	env.bootNode("c")
+	env.AwaitVoters(len(nodeSlots))
 	if interrupt {
-		y.killLeader()
-		y.killUsers()
+		env.killLeader()
+		env.crashWorkloads()
 	}
 }
 
 // returnShares starts node a in recovery mode, gives it the recovery shares, and returns the path of its report.
-func (y *yearWorld) returnShares(archives, known []string) string {
+func (env *lifecycleEnv) returnShares(archives, known []string) string {
 	list, err := json.Marshal(archives)
-	y.check(err)
-	y.launchNode("a", fmt.Sprintf("recovery: {archives: %s}", list), []string{"the recovery waits"}, "--recover")
-	dir := y.slots["a"].data + "/recovery/"
+	env.requireNoError(err)
+	env.launchNode("a", fmt.Sprintf("recovery: {archives: %s}", list), []string{"the recovery waits"}, "--recover")
+	dir := env.slots["a"].data + "/recovery/"
 	args := slices.Concat([]string{"cluster", "recover", "return", "--request", dir + "recovery-request.json"}, known)
-	shares, err := filepath.Glob(y.path("data/a/shares/share-*.hex"))
-	y.check(err)
+	shares, err := filepath.Glob(env.filePath("data/a/shares/share-*.hex"))
+	env.requireNoError(err)
 	for _, share := range shares {
 		args = append(args, "--share", share)
 	}
-	y.must(args...)
-	y.AwaitFile(dir + "recovery-report.json")
+	env.mustRunClaviger(args...)
+	env.AwaitFile(dir + "recovery-report.json")
 	return dir + "recovery-report.json"
 }
 
-// restore simulates the loss of all workloads' disks and databases, and restores their latest backups.
-func (y *yearWorld) restore(interrupt bool) {
-	y.each(func(c *column) error {
-		c.stop(syscall.SIGKILL)
-		c.entries = c.saved.entries
-		return c.keyUser.restore(c.saved.file, interrupt)
+// restoreBackups simulates the loss of all workloads' disks and databases, and restores their latest backups.
+func (env *lifecycleEnv) restoreBackups(interrupt bool) {
+	env.forEachWorkload(func(w *workload) error {
+		w.stopWith(syscall.SIGKILL)
+		w.entries = w.saved.entries
+		return w.workloadDriver.restoreBackup(w.saved.file, interrupt)
 	})
 }

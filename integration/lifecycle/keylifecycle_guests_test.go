@@ -31,38 +31,38 @@ import (
 // This file has the drivers of the workloads that run in a confidential VM: an encrypted disk, programs under 'claviger run' and 'claviger
 // credentials', and a program with a public key. workloadDriver documents their methods, and doc.go defines the terms.
 
-// guestUser is the common part of these drivers. The data is in a directory, and a backup is a copy of it.
-type guestUser struct{ c *column }
+// guestDriver is the common part of these drivers. The data is in a directory, and a backup is a copy of it.
+type guestDriver struct{ workload *workload }
 
-func (g guestUser) dir() string { return "data/" + g.c.id }
-func (g guestUser) create() error {
-	return os.MkdirAll(g.c.y.path(g.dir()), 0o700)
+func (g guestDriver) dataDir() string { return "data/" + g.workload.id }
+func (g guestDriver) setUp() error {
+	return os.MkdirAll(g.workload.env.filePath(g.dataDir()), 0o700)
 }
-func (g guestUser) start() error        { return nil }
-func (g guestUser) stop(syscall.Signal) {}
+func (g guestDriver) startWorkload() error    { return nil }
+func (g guestDriver) stopWith(syscall.Signal) {}
 
-// flags appends the flags that identify the simulated guest and its policy.
-func (g guestUser) flags(args ...string) []string {
-	args = append(args, "--machine", g.c.machine, "--image", guestImage, "--image-version", fmt.Sprint(g.c.y.version))
-	if g.c.y.onAWS() {
-		args = append(args, "--kind", string(g.c.y.vm))
+// withGuestFlags appends the flags that identify the simulated guest and its policy.
+func (g guestDriver) withGuestFlags(args ...string) []string {
+	args = append(args, "--machine", g.workload.machine, "--image", guestImage, "--image-version", fmt.Sprint(g.workload.env.version))
+	if g.workload.env.onAWS() {
+		args = append(args, "--kind", string(g.workload.env.vm))
 	}
-	if g.c.tenant.policy != "" {
-		args = append(args, "--policy", g.c.tenant.policy)
+	if g.workload.tenant.policy != "" {
+		args = append(args, "--policy", g.workload.tenant.policy)
 	}
 	return args
 }
 
-func (g guestUser) backup(to string) error {
-	_, err := g.c.y.program(nil, "cp", "-r", g.dir(), to)
+func (g guestDriver) createBackup(to string) error {
+	_, err := g.workload.env.runProgram(nil, "cp", "-r", g.dataDir(), to)
 	return err
 }
 
-func (g guestUser) restore(from string, _ bool) error {
-	if err := os.RemoveAll(g.c.y.path(g.dir())); err != nil {
+func (g guestDriver) restoreBackup(from string, _ bool) error {
+	if err := os.RemoveAll(g.workload.env.filePath(g.dataDir())); err != nil {
 		return err
 	}
-	_, err := g.c.y.program(g.c, "cp", "-r", from, g.dir())
+	_, err := g.workload.env.runProgram(g.workload, "cp", "-r", from, g.dataDir())
 	return err
 }
 
@@ -84,42 +84,42 @@ exec "$real" "$@"
 `
 
 // wrapCryptsetup installs cryptsetupWrapper, and returns its directory for the PATH.
-func (y *yearWorld) wrapCryptsetup() string {
+func (env *lifecycleEnv) wrapCryptsetup() string {
 	real, err := exec.LookPath("cryptsetup")
-	y.check(err)
-	dir := y.T.TempDir()
+	env.requireNoError(err)
+	dir := env.T.TempDir()
 	syscall.ForkLock.RLock() // a process that inherits the open file would make the script busy
 	defer syscall.ForkLock.RUnlock()
-	y.check(os.WriteFile(filepath.Join(dir, "cryptsetup"), fmt.Appendf(nil, cryptsetupWrapper, real), 0o700))
+	env.requireNoError(os.WriteFile(filepath.Join(dir, "cryptsetup"), fmt.Appendf(nil, cryptsetupWrapper, real), 0o700))
 	return dir
 }
 
-// diskUser has one entry in each sector of a LUKS2 volume. The test encrypts sectors with the volume key, as dm-crypt does.
-type diskUser struct{ guestUser }
+// diskDriver has one entry in each sector of a LUKS2 volume. The test encrypts sectors with the volume key, as dm-crypt does.
+type diskDriver struct{ guestDriver }
 
 const luksHeader, sectorSize = 16 << 20, 512
 
-func (d diskUser) image() string { return d.dir() + "/disk.img" }
+func (d diskDriver) imageFile() string { return d.dataDir() + "/disk.img" }
 
-func (d diskUser) disk(verb string) error {
-	_, err := d.c.command(d.flags("disk", verb, d.image(), d.c.id)...)
+func (d diskDriver) runDiskCommand(verb string) error {
+	_, err := d.workload.runClaviger(d.withGuestFlags("disk", verb, d.imageFile(), d.workload.id)...)
 	return err
 }
 
-func (d diskUser) create() error {
-	name := d.c.y.path(d.image())
-	if err := errors.Join(d.guestUser.create(), os.WriteFile(name, nil, 0o600), os.Truncate(name, luksHeader+4<<20)); err != nil {
+func (d diskDriver) setUp() error {
+	name := d.workload.env.filePath(d.imageFile())
+	if err := errors.Join(d.guestDriver.setUp(), os.WriteFile(name, nil, 0o600), os.Truncate(name, luksHeader+4<<20)); err != nil {
 		return err
 	}
-	return d.disk("format")
+	return d.runDiskCommand("format")
 }
 
-// open runs 'disk open', and returns the image file and the cipher for its sectors.
-func (d diskUser) open() (*os.File, *xts.Cipher, error) {
-	if err := d.disk("open"); err != nil {
+// openVolume runs 'disk open', and returns the image file and the cipher for its sectors.
+func (d diskDriver) openVolume() (*os.File, *xts.Cipher, error) {
+	if err := d.runDiskCommand("open"); err != nil {
 		return nil, nil, err
 	}
-	keyFile := d.c.y.path(d.c.id + ".key")
+	keyFile := d.workload.env.filePath(d.workload.id + ".key")
 	key, err := os.ReadFile(keyFile)
 	if err = errors.Join(err, os.Remove(keyFile)); err != nil {
 		return nil, nil, err
@@ -128,12 +128,12 @@ func (d diskUser) open() (*os.File, *xts.Cipher, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	f, err := os.OpenFile(d.c.y.path(d.image()), os.O_RDWR, 0)
+	f, err := os.OpenFile(d.workload.env.filePath(d.imageFile()), os.O_RDWR, 0)
 	return f, c, err
 }
 
-func (d diskUser) write(number int, text string) error {
-	f, c, err := d.open()
+func (d diskDriver) writeEntry(number int, text string) error {
+	f, c, err := d.openVolume()
 	if err != nil {
 		return err
 	}
@@ -144,8 +144,8 @@ func (d diskUser) write(number int, text string) error {
 	return errors.Join(err, f.Close())
 }
 
-func (d diskUser) read() (texts []string, err error) {
-	f, c, err := d.open()
+func (d diskDriver) readEntries() (texts []string, err error) {
+	f, c, err := d.openVolume()
 	if err != nil {
 		return nil, err
 	}
@@ -159,46 +159,46 @@ func (d diskUser) read() (texts []string, err error) {
 	}
 }
 
-func (d diskUser) holder() string { return "disk:disk/" + d.c.id + "@" }
+func (d diskDriver) holderName() string { return "disk:disk/" + d.workload.id + "@" }
 
-func (d diskUser) reencrypt(interrupt bool) error {
+func (d diskDriver) reencryptData(interrupt bool) error {
 	if interrupt {
-		d.c.y.WriteFile("interrupt", "")
-		if err := d.disk("rekey"); err == nil || !strings.Contains(err.Error(), "signal: killed") {
+		d.workload.env.WriteFile("interrupt", "")
+		if err := d.runDiskCommand("rekey"); err == nil || !strings.Contains(err.Error(), "signal: killed") {
 			return fmt.Errorf("disk rekey was not killed: %v", err)
 		}
-		if err := d.c.verify(); err != nil {
+		if err := d.workload.verifyEntries(); err != nil {
 			return err
 		}
 	}
-	return d.disk("rekey")
+	return d.runDiskCommand("rekey")
 }
 
-// programUser is a program that encrypts a file for each entry. It gets its key from 'claviger run'.
-type programUser struct {
-	guestUser
+// programDriver is a program that encrypts a file for each entry. It gets its key from 'claviger run'.
+type programDriver struct {
+	guestDriver
 	key func() (string, error) // in hex
 }
 
-func newRunUser(c *column) *programUser {
-	p := &programUser{guestUser: guestUser{c}}
-	p.key = func() (string, error) { return p.run("format=hex", "cat k") }
+func newRunDriver(c *workload) *programDriver {
+	p := &programDriver{guestDriver: guestDriver{c}}
+	p.key = func() (string, error) { return p.runWithKey("format=hex", "cat k") }
 	return p
 }
 
-// run runs a shell script under 'claviger run', with the workload's key in the file k.
-func (g guestUser) run(settings, script string) (string, error) {
-	return g.c.command(append(g.flags("run", "--key", g.c.id+"=k,"+settings), "--", "sh", "-c", "cd $CLAVIGER_KEYS && "+script)...)
+// runWithKey runs a shell script under 'claviger run', with the workload's key in the file k.
+func (g guestDriver) runWithKey(settings, script string) (string, error) {
+	return g.workload.runClaviger(append(g.withGuestFlags("run", "--key", g.workload.id+"=k,"+settings), "--", "sh", "-c", "cd $CLAVIGER_KEYS && "+script)...)
 }
 
-func (g guestUser) file(number int) string {
-	return g.c.y.path(fmt.Sprint(g.dir(), "/", number))
+func (g guestDriver) entryFile(number int) string {
+	return g.workload.env.filePath(fmt.Sprint(g.dataDir(), "/", number))
 }
 
 // decryptAll returns the texts of all files.
-func (g guestUser) decryptAll(decrypt func([]byte) ([]byte, error)) (texts []string, err error) {
+func (g guestDriver) decryptAll(decrypt func([]byte) ([]byte, error)) (texts []string, err error) {
 	for {
-		raw, err := os.ReadFile(g.file(len(texts)))
+		raw, err := os.ReadFile(g.entryFile(len(texts)))
 		if errors.Is(err, fs.ErrNotExist) {
 			return texts, nil
 		}
@@ -212,17 +212,17 @@ func (g guestUser) decryptAll(decrypt func([]byte) ([]byte, error)) (texts []str
 	}
 }
 
-func (g guestUser) holder() string { return "program:" + g.c.id + " " }
+func (g guestDriver) holderName() string { return "program:" + g.workload.id + " " }
 
-// newest returns the newest version of the tenant's keys.
-func (g guestUser) newest() (generation, counter string) {
-	return fmt.Sprint(g.c.y.generation), fmt.Sprint(g.c.tenant.counter)
+// newestVersion returns the newest version of the tenant's keys.
+func (g guestDriver) newestVersion() (generation, counter string) {
+	return fmt.Sprint(g.workload.env.generation), fmt.Sprint(g.workload.tenant.counter)
 }
 
 // keepNewest pins the key's name to the newest version. Call it after re-encrypting the data.
-func (g guestUser) keepNewest() error {
-	generation, counter := g.newest()
-	_, err := g.c.command(g.flags("run-key", "keep", g.c.id, generation+"."+counter)...)
+func (g guestDriver) keepNewest() error {
+	generation, counter := g.newestVersion()
+	_, err := g.workload.runClaviger(g.withGuestFlags("run-key", "keep", g.workload.id, generation+"."+counter)...)
 	return err
 }
 
@@ -238,18 +238,18 @@ func gcmOf(key string) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-func (p *programUser) writeWith(key string, number int, text string) error {
+func (p *programDriver) writeWith(key string, number int, text string) error {
 	c, err := gcmOf(key)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(p.file(number), c.Seal(nil, nil, []byte(text), nil), 0o600)
+	return os.WriteFile(p.entryFile(number), c.Seal(nil, nil, []byte(text), nil), 0o600)
 }
 
 var errOtherKey = errors.New("the program has got another key")
 
 // readWith tries each key on each file.
-func (p *programUser) readWith(keys ...string) ([]string, error) {
+func (p *programDriver) readWith(keys ...string) ([]string, error) {
 	return p.decryptAll(func(raw []byte) ([]byte, error) {
 		for _, key := range keys {
 			c, err := gcmOf(key)
@@ -264,7 +264,7 @@ func (p *programUser) readWith(keys ...string) ([]string, error) {
 	})
 }
 
-func (p *programUser) write(number int, text string) error {
+func (p *programDriver) writeEntry(number int, text string) error {
 	key, err := p.key()
 	if err != nil {
 		return err
@@ -272,7 +272,7 @@ func (p *programUser) write(number int, text string) error {
 	return p.writeWith(key, number, text)
 }
 
-func (p *programUser) read() ([]string, error) {
+func (p *programDriver) readEntries() ([]string, error) {
 	key, err := p.key()
 	if err != nil {
 		return nil, err
@@ -280,9 +280,9 @@ func (p *programUser) read() ([]string, error) {
 	return p.readWith(key)
 }
 
-func (p *programUser) reencrypt(bool) error {
-	generation, counter := p.newest()
-	out, err := p.run("format=hex,version=all", fmt.Sprintf("for f in k.%s.%s k.*; do cat $f; echo; done", generation, counter))
+func (p *programDriver) reencryptData(bool) error {
+	generation, counter := p.newestVersion()
+	out, err := p.runWithKey("format=hex,version=all", fmt.Sprintf("for f in k.%s.%s k.*; do cat $f; echo; done", generation, counter))
 	if err != nil {
 		return err
 	}
@@ -297,38 +297,38 @@ func (p *programUser) reencrypt(bool) error {
 	return p.keepNewest()
 }
 
-// credentialsUser is a program that gets its key from 'claviger credentials'.
-type credentialsUser struct {
-	programUser
+// credentialsDriver is a program that gets its key from 'claviger credentials'.
+type credentialsDriver struct {
+	programDriver
 	process *processtest.Process
 	socket  string
 }
 
-func newCredentialsUser(c *column) keyUser {
-	u := &credentialsUser{programUser: programUser{guestUser: guestUser{c}}}
-	u.key = u.ask
+func newCredentialsDriver(c *workload) workloadDriver {
+	u := &credentialsDriver{programDriver: programDriver{guestDriver: guestDriver{c}}}
+	u.key = u.requestCredential
 	return u
 }
 
-func (u *credentialsUser) create() error {
-	return errors.Join(u.guestUser.create(), u.start())
+func (u *credentialsDriver) setUp() error {
+	return errors.Join(u.guestDriver.setUp(), u.startWorkload())
 }
 
-func (u *credentialsUser) start() (err error) {
-	u.socket = u.c.y.unique("socket-")
-	u.process, err = u.c.y.daemon(nil, []string{"msg=ready"}, "claviger", u.flags("credentials", "--key", u.c.id+"=k,format=hex", "--socket", u.socket)...)
+func (u *credentialsDriver) startWorkload() (err error) {
+	u.socket = u.workload.env.uniqueName("socket-")
+	u.process, err = u.workload.env.launchDaemon(nil, []string{"msg=ready"}, "claviger", u.withGuestFlags("credentials", "--key", u.workload.id+"=k,format=hex", "--socket", u.socket)...)
 	return err
 }
 
-func (u *credentialsUser) stop(with syscall.Signal) { endProcess(u.process, with) }
+func (u *credentialsDriver) stopWith(with syscall.Signal) { endProcess(u.process, with) }
 
-func (u *credentialsUser) restore(from string, interrupt bool) error {
-	return errors.Join(u.guestUser.restore(from, interrupt), u.start())
+func (u *credentialsDriver) restoreBackup(from string, interrupt bool) error {
+	return errors.Join(u.guestDriver.restoreBackup(from, interrupt), u.startWorkload())
 }
 
-// ask requests the credential k from the socket, as systemd does.
-func (u *credentialsUser) ask() (string, error) {
-	dir, err := os.Open(u.c.y.Dir) // its name can be too long for a socket
+// requestCredential requests the credential k from the socket, as systemd does.
+func (u *credentialsDriver) requestCredential() (string, error) {
+	dir, err := os.Open(u.workload.env.Dir) // its name can be too long for a socket
 	if err != nil {
 		return "", err
 	}
@@ -351,16 +351,16 @@ func (u *credentialsUser) ask() (string, error) {
 	return string(key), err
 }
 
-// inboxUser is a program that reads files which others encrypt to its public key.
-type inboxUser struct{ guestUser }
+// inboxDriver is a program that reads files which others encrypt to its public key.
+type inboxDriver struct{ guestDriver }
 
-func (u inboxUser) write(number int, text string) error {
-	return u.encrypt(number, []string{text})
+func (u inboxDriver) writeEntry(number int, text string) error {
+	return u.encryptEntries(number, []string{text})
 }
 
-// encrypt writes entries as a sender does. It needs no enclave.
-func (u inboxUser) encrypt(first int, texts []string, version ...string) error {
-	out, err := u.c.command(slices.Concat([]string{"key", "public", "--age", "--name", u.c.id, "--constraint", u.c.binding(u.c.y.vm, guestImage)}, version)...)
+// encryptEntries writes entries as a sender does. It needs no enclave.
+func (u inboxDriver) encryptEntries(first int, texts []string, version ...string) error {
+	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, "--constraint", u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
 	if err != nil {
 		return err
 	}
@@ -375,15 +375,15 @@ func (u inboxUser) encrypt(first int, texts []string, version ...string) error {
 			return err
 		}
 		_, err = io.WriteString(w, text)
-		if err := errors.Join(err, w.Close(), os.WriteFile(u.file(first+i), file.Bytes(), 0o600)); err != nil {
+		if err := errors.Join(err, w.Close(), os.WriteFile(u.entryFile(first+i), file.Bytes(), 0o600)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (u inboxUser) read() ([]string, error) {
-	out, err := u.run("purpose=age", "cat k")
+func (u inboxDriver) readEntries() ([]string, error) {
+	out, err := u.runWithKey("purpose=age", "cat k")
 	if err != nil {
 		return nil, err
 	}
@@ -400,13 +400,13 @@ func (u inboxUser) read() ([]string, error) {
 	})
 }
 
-func (u inboxUser) reencrypt(bool) error {
-	texts, err := u.read()
+func (u inboxDriver) reencryptData(bool) error {
+	texts, err := u.readEntries()
 	if err != nil {
 		return err
 	}
-	generation, counter := u.newest()
-	if err := u.encrypt(0, texts, "--generation", generation, "--counter", counter); err != nil {
+	generation, counter := u.newestVersion()
+	if err := u.encryptEntries(0, texts, "--generation", generation, "--counter", counter); err != nil {
 		return err
 	}
 	return u.keepNewest()

@@ -91,22 +91,22 @@ func read() int32 {
 func main() {}
 `
 
-// languageUser drives a project in Python or Go. With PostgreSQL it has two hosts, which take turns writing and must read the same data.
+// languageDriver drives a project in Python or Go. With PostgreSQL it has two hosts, which take turns writing and must read the same data.
 // Only the first host has the Python interpreter's file, and only until its first restart.
-type languageUser struct {
-	*hostUser
+type languageDriver struct {
+	*hostDriver
 	language string
-	second   *hostUser // nil: the project is in files
+	second   *hostDriver // nil: the project is in files
 }
 
 const withoutInterpreter = python.Variable + "=no-interpreter"
 
-func languageKind(language string, inDatabase bool) userKind {
-	return userKind{title: language, id: "host", make: func(c *column) keyUser {
-		u := &languageUser{hostUser: newHostUser(c, inDatabase).(*hostUser), language: language}
+func languageKind(language string, inDatabase bool) workloadKind {
+	return workloadKind{title: language, id: "host", make: func(w *workload) workloadDriver {
+		u := &languageDriver{hostDriver: newHostDriver(w, inDatabase).(*hostDriver), language: language}
 		u.withSecret = true
 		if inDatabase {
-			h := newHostUser(&column{y: c.y, tenant: c.tenant, id: c.id + "-second"}, false).(*hostUser)
+			h := newHostDriver(&workload{env: w.env, tenant: w.tenant, id: w.id + "-second"}, false).(*hostDriver)
 			h.project = u.project
 			h.withSecret = true
 			h.env = []string{withoutInterpreter}
@@ -117,116 +117,118 @@ func languageKind(language string, inDatabase bool) userKind {
 	}}
 }
 
-// create deploys the project before it starts the second host. Otherwise the first host could relay the deployment to the second, which has
+// setUp deploys the project before it starts the second host. Otherwise the first host could relay the deployment to the second, which has
 // no interpreter.
-func (u *languageUser) create() error {
-	if err := errors.Join(u.hostUser.start(), u.initProject("--"+u.language)); err != nil {
+func (u *languageDriver) setUp() error {
+	if err := errors.Join(u.hostDriver.startWorkload(), u.initProject("--"+u.language)); err != nil {
 		return err
 	}
 	u.env = []string{withoutInterpreter}
 	if u.language == "python" {
-		u.c.y.WriteFile(u.project+"/main.py", diaryInPython)
+		u.workload.env.WriteFile(u.project+"/main.py", diaryInPython)
 	} else if err := u.buildModule(); err != nil {
 		return err
 	}
-	return u.andSecond(u.c.request(func() error {
-		_, err := u.c.command("fn", "deploy", "--dir", u.project)
+	return u.thenStartSecond(u.workload.retryRequest(func() error {
+		_, err := u.workload.runClaviger("fn", "deploy", "--dir", u.project)
 		return err
 	}))
 }
 
-func (u *languageUser) buildModule() error {
-	y := u.c.y
-	y.WriteFile(u.project+"/main.go", diaryInGo)
-	if _, err := y.program(u.c, "sh", u.project+"/build.sh"); err != nil {
+func (u *languageDriver) buildModule() error {
+	env := u.workload.env
+	env.WriteFile(u.project+"/main.go", diaryInGo)
+	if _, err := env.runProgram(u.workload, "sh", u.project+"/build.sh"); err != nil {
 		return err
 	}
-	module, err := os.Stat(y.path(u.project + "/plugin.wasm"))
+	module, err := os.Stat(env.filePath(u.project + "/plugin.wasm"))
 	if err == nil && module.Size() <= functions.MaxCode {
 		return fmt.Errorf("a module of %d bytes is not deployed in gzip", module.Size())
 	}
 	return err
 }
 
-func (u *languageUser) start() error { return u.andSecond(u.hostUser.start()) }
-
-func (u *languageUser) restore(file string, interrupt bool) error {
-	return u.andSecond(u.hostUser.restore(file, interrupt))
+func (u *languageDriver) startWorkload() error {
+	return u.thenStartSecond(u.hostDriver.startWorkload())
 }
 
-// andSecond starts the second host, if there is one, with an empty disk. If first is an error, it returns that instead.
-func (u *languageUser) andSecond(first error) error {
+func (u *languageDriver) restoreBackup(file string, interrupt bool) error {
+	return u.thenStartSecond(u.hostDriver.restoreBackup(file, interrupt))
+}
+
+// thenStartSecond starts the second host, if there is one, with an empty disk. If first is an error, it returns that instead.
+func (u *languageDriver) thenStartSecond(first error) error {
 	if first != nil || u.second == nil {
 		return first
 	}
 	u.second.database = u.database
-	u.second.data = u.c.y.unique("data/second-")
-	u.second.c.machine = u.c.machine + "-second"
-	return u.second.start()
+	u.second.data = u.workload.env.uniqueName("data/second-")
+	u.second.workload.machine = u.workload.machine + "-second"
+	return u.second.startWorkload()
 }
 
-func (u *languageUser) stop(with syscall.Signal) {
-	u.hostUser.stop(with)
+func (u *languageDriver) stopWith(with syscall.Signal) {
+	u.hostDriver.stopWith(with)
 	if u.second != nil {
-		u.second.stop(with)
+		u.second.stopWith(with)
 	}
 }
 
-func (u *languageUser) write(number int, text string) error {
+func (u *languageDriver) writeEntry(number int, text string) error {
 	if u.second != nil && number%2 == 1 {
-		return u.second.write(number, text)
+		return u.second.writeEntry(number, text)
 	}
-	return u.hostUser.write(number, text)
+	return u.hostDriver.writeEntry(number, text)
 }
 
-func (u *languageUser) read() ([]string, error) {
-	texts, err := u.hostUser.read()
+func (u *languageDriver) readEntries() ([]string, error) {
+	texts, err := u.hostDriver.readEntries()
 	if err != nil || u.second == nil {
 		return texts, err
 	}
-	others, err := u.second.read()
+	others, err := u.second.readEntries()
 	if err == nil && !slices.Equal(texts, others) {
 		err = fmt.Errorf("the first host has %q, and the second %q", texts, others)
 	}
 	return texts, err
 }
 
-// secondAlone stops the first host, and reads all entries from the second. That host cannot relay the calls, so it must run the code
+// verifySecondAlone stops the first host, and reads all entries from the second. That host cannot relay the calls, so it must run the code
 // itself.
-func (u *languageUser) secondAlone() error {
+func (u *languageDriver) verifySecondAlone() error {
 	if u.second == nil {
 		return nil
 	}
-	u.hostUser.stop(syscall.SIGTERM)
-	return (&column{keyUser: u.second, y: u.c.y, id: u.second.c.id, entries: u.c.entries}).verify()
+	u.hostDriver.stopWith(syscall.SIGTERM)
+	return (&workload{workloadDriver: u.second, env: u.workload.env, id: u.second.workload.id, entries: u.workload.entries}).verifyEntries()
 }
 
 // playLanguages plays events with projects in Python and Go. The hosts restart after each event, because they keep keys and code in memory.
-func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
+func playLanguages(t *testing.T, inDatabase bool, events ...lifecycleEvent) {
 	interpreter := pythontest.Folder(t)
-	y := newYearWorld(t, "")
-	y.Env = append(y.Env, python.Variable+"="+interpreter)
+	env := newLifecycleEnv(t, "")
+	env.Env = append(env.Env, python.Variable+"="+interpreter)
 	for _, language := range []string{"python", "go"} { // hosts with separate stores need separate policies
-		y.openUsers(y.addTenant(language, true), []userKind{languageKind(language, inDatabase)})
+		env.createWorkloads(env.addTenant(language, true), []workloadKind{languageKind(language, inDatabase)})
 	}
 	for _, e := range events {
 		if e.name == restoreEvent.name {
-			y.each(func(c *column) error { return errors.Join(c.save(), c.add("after the backup")) })
+			env.forEachWorkload(func(w *workload) error { return errors.Join(w.saveBackup(), w.addEntry("after the backup")) })
 		}
-		y.play(e, false)
+		env.playEvent(e, false)
 		if t.Failed() {
 			return
 		}
-		y.each(func(c *column) error {
-			return errors.Join(c.keyUser.(*languageUser).secondAlone(), c.restart(syscall.SIGTERM), c.verify())
+		env.forEachWorkload(func(w *workload) error {
+			return errors.Join(w.workloadDriver.(*languageDriver).verifySecondAlone(), w.restartWith(syscall.SIGTERM), w.verifyEntries())
 		})
 	}
 	// The host must refuse a new Python project. This proves that it has run without the interpreter's file.
-	other := *y.users()[0].keyUser.(*languageUser).hostUser
+	other := *env.allWorkloads()[0].workloadDriver.(*languageDriver).hostDriver
 	other.project = "other"
-	y.check(other.initProject("--python"))
-	y.check(keepTrying(func() error {
-		if _, err := other.c.command("fn", "deploy", "--dir", other.project); err == nil {
+	env.requireNoError(other.initProject("--python"))
+	env.requireNoError(keepTrying(func() error {
+		if _, err := other.workload.runClaviger("fn", "deploy", "--dir", other.project); err == nil {
 			t.Fatal("deploying a new Python project succeeded, want a refusal because the host has no interpreter")
 		} else if !strings.Contains(err.Error(), "does not have the Python interpreter") {
 			return err
@@ -247,6 +249,6 @@ func TestKeyLifecycleLanguagesAfterARecovery(t *testing.T) {
 func TestKeyLifecycleLanguages(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	t.Run("files", func(t *testing.T) { playLanguages(t, false, yearEvents...) })
-	t.Run("PostgreSQL", func(t *testing.T) { playLanguages(t, true, yearEvents...) })
+	t.Run("files", func(t *testing.T) { playLanguages(t, false, allEvents...) })
+	t.Run("PostgreSQL", func(t *testing.T) { playLanguages(t, true, allEvents...) })
 }

@@ -19,7 +19,7 @@ import (
 // refused. Afterwards the old key version can be retired, and no entry is lost. doc.go defines the terms.
 func TestKeyLifecycleBadInput(t *testing.T) {
 	testtier.Long(t)
-	for name, play := range map[string]func(*yearWorld, *tenant){
+	for name, play := range map[string]func(*lifecycleEnv, *tenant){
 		"a retirement during a rotation":  retirementDuringRotation,
 		"the old store after a rotation":  oldStoreAfterRotation,
 		"a backup from before a rotation": backupFromBeforeRotation,
@@ -27,96 +27,96 @@ func TestKeyLifecycleBadInput(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			y := newYearWorld(t, "")
-			n := y.addTenant("shop", true)
-			y.openUsers(n, userKinds[:4]) // the kinds that have stores
-			play(y, n)
+			env := newLifecycleEnv(t, "")
+			n := env.addTenant("shop", true)
+			env.createWorkloads(n, workloadKinds[:4]) // the kinds that have stores
+			play(env, n)
 			if n.oldest == 1 {
-				y.retire(false)
+				env.retireOldestVersion(false)
 			}
-			y.each(func(c *column) error {
-				return errors.Join(c.restart(syscall.SIGTERM), c.add("at the end"), c.verify())
+			env.forEachWorkload(func(w *workload) error {
+				return errors.Join(w.restartWith(syscall.SIGTERM), w.addEntry("at the end"), w.verifyEntries())
 			})
 		})
 	}
 }
 
-// thaw resumes the daemons that rotateAndFreeze has suspended.
-func (y *yearWorld) thaw() {
-	y.eachStore(func(c *column) error { return c.stores().process.Cmd.Process.Signal(syscall.SIGCONT) })
+// resumeDaemons resumes the daemons that rotateAndFreeze has suspended.
+func (env *lifecycleEnv) resumeDaemons() {
+	env.forEachStore(func(w *workload) error { return w.asStore().process.Cmd.Process.Signal(syscall.SIGCONT) })
 }
 
-// refusedForStores tries to retire version 1, and expects a refusal that names each workload whose stores are not yet re-encrypted.
-func (y *yearWorld) refusedForStores(n *tenant) {
-	y.T.Helper()
+// wantRetirementRefused tries to retire version 1, and expects a refusal that names each workload whose stores are not yet re-encrypted.
+func (env *lifecycleEnv) wantRetirementRefused(n *tenant) {
+	env.T.Helper()
 	waiting := 0
-	for _, c := range y.storeUsers() {
-		if !c.stores().hasMoved() {
+	for _, w := range env.storeWorkloads() {
+		if !w.asStore().isReencrypted() {
 			waiting++
 		}
 	}
-	out, done := y.tryRetirement(n, 1)
+	out, done := env.tryRetirement(n, 1)
 	named := map[string]bool{}
 	for _, holder := range regexp.MustCompile(`store:[\w/-]+`).FindAllString(out, -1) {
 		named[holder] = true
 	}
 	if done || waiting == 0 || len(named) < waiting {
-		y.T.Fatalf("the stores of %d users have not moved, and 'key retire' says:\n%s", waiting, out)
+		env.T.Fatalf("%d workloads are still re-encrypting; want at least one, and a refusal that names each. 'key retire' printed:\n%s", waiting, out)
 	}
 }
 
 // retirementDuringRotation checks that a key version cannot be retired while stores still use it.
-func retirementDuringRotation(y *yearWorld, n *tenant) {
-	y.rotateAndFreeze()
-	y.refusedForStores(n)
-	y.thaw()
+func retirementDuringRotation(env *lifecycleEnv, n *tenant) {
+	env.rotateAndFreeze()
+	env.wantRetirementRefused(n)
+	env.resumeDaemons()
 }
 
-// refuses restarts the workload on the data that swap installs, and expects an error that matches the pattern refusal. It then restarts the
+// wantDataRefused restarts the workload on the data that swap installs, and expects an error that matches the pattern refusal. It then restarts the
 // workload on its original data.
-func (c *column) refuses(swap func(*storeUser) error, refusal string) error {
-	s := c.stores()
-	s.stop(syscall.SIGTERM)
+func (w *workload) wantDataRefused(swap func(*storeDriver) error, refusal string) error {
+	s := w.asStore()
+	s.stopWith(syscall.SIGTERM)
 	data, database := s.data, s.database
 	if err := swap(s); err != nil {
 		return err
 	}
 	s.restored = false // clients must not accept an older state
-	err := s.start()
+	err := s.startWorkload()
 	if err == nil && !s.process.Says(s.serving) {
 		err = errors.New(s.process.Tail())
 	} else if err == nil {
-		_, err = c.read()
+		_, err = w.readEntries()
 	}
 	if err == nil || !regexp.MustCompile(refusal).MatchString(err.Error()) {
 		return fmt.Errorf("want a refusal with %q, got: %v", refusal, err)
 	}
 	said := strings.TrimSpace(err.Error())
-	c.y.T.Logf("%s: %s", c.id, said[strings.LastIndexByte(said, '\n')+1:])
-	s.stop(syscall.SIGTERM)
+	w.env.T.Logf("%s: %s", w.id, said[strings.LastIndexByte(said, '\n')+1:])
+	s.stopWith(syscall.SIGTERM)
 	s.data, s.database = data, database
-	return s.start()
+	return s.startWorkload()
 }
 
 // oldStoreAfterRotation checks that a copy of a store from before a rotation is refused as a rollback. The copy has all entries, and
 // differs only in its key version.
-func oldStoreAfterRotation(y *yearWorld, _ *tenant) {
-	databases := map[*storeUser]string{}
-	for _, c := range y.storeUsers() {
-		s := c.stores()
-		s.stop(syscall.SIGTERM)
-		y.check(os.CopyFS(y.path(s.data+"-old"), os.DirFS(y.path(s.data))))
+func oldStoreAfterRotation(env *lifecycleEnv, _ *tenant) {
+	databases := map[*storeDriver]string{}
+	for _, w := range env.storeWorkloads() {
+		s := w.asStore()
+		s.stopWith(syscall.SIGTERM)
+		env.requireNoError(os.CopyFS(env.filePath(s.data+"-old"), os.DirFS(env.filePath(s.data))))
 		if s.database != "" {
-			databases[s] = y.newDatabase(s.database)
+			databases[s] = env.newDatabase(s.database)
 		}
 	}
-	y.each((*column).start)
-	y.rotate(false)
-	y.each(func(c *column) error {
-		if err := c.stores().awaitMove(); err != nil {
+	env.forEachWorkload((*workload).startWorkload)
+	env.rotateKeys(false)
+	env.forEachWorkload(func(w *workload) error {
+		if err := w.asStore().awaitReencryption(); err != nil {
 			return err
 		}
-		return c.refuses(func(s *storeUser) error {
+		return w.wantDataRefused(func(s *storeDriver) error {
 			s.data, s.database = s.data+"-old", databases[s]
 			return nil
 		}, `--accept [0-9a-f]+`)
@@ -124,105 +124,105 @@ func oldStoreAfterRotation(y *yearWorld, _ *tenant) {
 }
 
 // backupFromBeforeRotation checks that a backup can be restored after a rotation, and is refused once its key version is retired.
-func backupFromBeforeRotation(y *yearWorld, n *tenant) {
-	old := map[*column]string{}
-	y.each((*column).save)
-	for _, c := range y.users() {
-		old[c] = c.saved.file
+func backupFromBeforeRotation(env *lifecycleEnv, n *tenant) {
+	old := map[*workload]string{}
+	env.forEachWorkload((*workload).saveBackup)
+	for _, w := range env.allWorkloads() {
+		old[w] = w.saved.file
 	}
-	y.rotate(false)
-	y.each(func(c *column) error {
-		return errors.Join(c.stores().awaitMove(), c.add("after the backup"))
+	env.rotateKeys(false)
+	env.forEachWorkload(func(w *workload) error {
+		return errors.Join(w.asStore().awaitReencryption(), w.addEntry("after the backup"))
 	})
 
-	y.restore(false)
-	y.each(func(c *column) error { return errors.Join(c.verify(), c.stores().awaitMove()) })
+	env.restoreBackups(false)
+	env.forEachWorkload(func(w *workload) error { return errors.Join(w.verifyEntries(), w.asStore().awaitReencryption()) })
 
-	out := y.retireUpTo(n, 1, false)
+	out := env.retireUpTo(n, 1, false)
 	for _, owner := range []string{appName(false), appName(true), "functions"} {
 		if !strings.Contains(out, "INVALIDATES backup "+owner+"@") {
-			y.T.Errorf("'key retire' does not name the backup of %s:\n%s", owner, out)
+			env.T.Errorf("'key retire' does not name the backup of %s:\n%s", owner, out)
 		}
 	}
 
 	// The daemons wait for approval, and the approvers' commands refuse the backup. So the rollback registers keep pointing at the data that is
 	// still readable.
-	y.each(func(c *column) error {
-		return c.refuses(func(s *storeUser) error {
+	env.forEachWorkload(func(w *workload) error {
+		return w.wantDataRefused(func(s *storeDriver) error {
 			for _, args := range [][]string{
-				{"backup", "check", old[c], "--cluster", "cluster.json"},
-				{"policy", "registers", n.policyName(), "--accept-all", old[c], "--key", "approver"},
+				{"backup", "check", old[w], "--cluster", "cluster.json"},
+				{"policy", "registers", n.policyName(), "--accept-all", old[w], "--key", "approver"},
 			} {
-				if out, err := c.command(args...); err == nil || !regexp.MustCompile(`cannot be opened.*retired`).MatchString(err.Error()) {
+				if out, err := w.runClaviger(args...); err == nil || !regexp.MustCompile(`cannot be opened.*retired`).MatchString(err.Error()) {
 					return fmt.Errorf("%s does not refuse a retired backup: %s%v", args[0], out, err)
 				}
 			}
-			return s.unpack(old[c])
-		}, waitsForPeople)
+			return s.unpackBackup(old[w])
+		}, waitsForApproval)
 	})
 }
 
 // fullDiskDuringRotation checks that a full disk delays re-encryption and blocks the retirement, and that re-encryption finishes once there
 // is space. Stores in files get a real full file system. In databases, triggers raise the error of a full disk.
-func fullDiskDuringRotation(y *yearWorld, n *tenant) {
-	for _, c := range y.storeUsers() {
-		if s := c.stores(); s.database != "" {
+func fullDiskDuringRotation(env *lifecycleEnv, n *tenant) {
+	for _, w := range env.storeWorkloads() {
+		if s := w.asStore(); s.database != "" {
 			s.prepareFullDatabase()
 		} else {
-			s.stop(syscall.SIGTERM)
+			s.stopWith(syscall.SIGTERM)
 			old := s.data
-			s.data = y.mountSmallDisk()
-			y.check(os.CopyFS(y.path(s.data), os.DirFS(y.path(old))))
-			y.check(s.start())
+			s.data = env.mountSmallDisk()
+			env.requireNoError(os.CopyFS(env.filePath(s.data), os.DirFS(env.filePath(old))))
+			env.requireNoError(s.startWorkload())
 		}
 	}
-	y.rotateAndFreeze()
+	env.rotateAndFreeze()
 	var makeRoom []func()
-	for _, c := range y.storeUsers() {
-		makeRoom = append(makeRoom, c.stores().fillDisk())
+	for _, w := range env.storeWorkloads() {
+		makeRoom = append(makeRoom, w.asStore().fillDisk())
 	}
-	y.thaw()
-	y.each(func(c *column) error {
-		p := c.stores().process
+	env.resumeDaemons()
+	env.forEachWorkload(func(w *workload) error {
+		p := w.asStore().process
 		return errors.Join(p.Await(harness.Timeout, "the stores have not moved"), p.Await(harness.Timeout, "no space left on device", "has no room", "is full"))
 	})
-	y.refusedForStores(n)
+	env.wantRetirementRefused(n)
 	for _, undo := range makeRoom {
 		undo()
 	}
-	y.each(func(c *column) error { return errors.Join(c.stores().awaitMove(), c.verify()) })
+	env.forEachWorkload(func(w *workload) error { return errors.Join(w.asStore().awaitReencryption(), w.verifyEntries()) })
 }
 
 const smallDiskSize = 48 << 20
 
-func (y *yearWorld) mountSmallDisk() (dir string) {
-	dir = y.unique("disk-")
-	y.check(os.Mkdir(y.path(dir), 0o700))
-	if err := syscall.Mount("tmpfs", y.path(dir), "tmpfs", 0, fmt.Sprint("mode=700,size=", smallDiskSize)); err != nil {
-		y.T.Skipf("SKIPPED: no small disk can be made here: %v", err)
+func (env *lifecycleEnv) mountSmallDisk() (dir string) {
+	dir = env.uniqueName("disk-")
+	env.requireNoError(os.Mkdir(env.filePath(dir), 0o700))
+	if err := syscall.Mount("tmpfs", env.filePath(dir), "tmpfs", 0, fmt.Sprint("mode=700,size=", smallDiskSize)); err != nil {
+		env.T.Skipf("SKIPPED: no small disk can be made here: %v", err)
 	}
-	y.T.Cleanup(func() { y.check(syscall.Unmount(y.path(dir), syscall.MNT_DETACH)) })
+	env.T.Cleanup(func() { env.requireNoError(syscall.Unmount(env.filePath(dir), syscall.MNT_DETACH)) })
 	return dir
 }
 
 // fillDisk fills the disk or database of a suspended daemon, and returns a function that frees the space.
-func (s *storeUser) fillDisk() (makeRoom func()) {
-	y := s.c.y
+func (s *storeDriver) fillDisk() (makeRoom func()) {
+	env := s.workload.env
 	if s.database == "" {
-		filler := y.path(s.data + "/filler")
+		filler := env.filePath(s.data + "/filler")
 		if err := os.WriteFile(filler, make([]byte, smallDiskSize), 0o600); !errors.Is(err, syscall.ENOSPC) {
-			y.T.Fatalf("the disk is not full: %v", err)
+			env.T.Fatalf("fill the disk: got %v, want ENOSPC", err)
 		}
-		return func() { y.check(os.Remove(filler)) }
+		return func() { env.requireNoError(os.Remove(filler)) }
 	}
-	y.server.ExecIn(y.T, s.database, "insert into public.full_disk default values")
-	return func() { y.server.ExecIn(y.T, s.database, "delete from public.full_disk") }
+	env.server.ExecIn(env.T, s.database, "insert into public.full_disk default values")
+	return func() { env.server.ExecIn(env.T, s.database, "delete from public.full_disk") }
 }
 
 // prepareFullDatabase installs triggers that fail writes while the table full_disk has a row. Call it before suspending the daemon, which
 // may hold locks.
-func (s *storeUser) prepareFullDatabase() {
-	s.c.y.server.ExecIn(s.c.y.T, s.database, `
+func (s *storeDriver) prepareFullDatabase() {
+	s.workload.env.server.ExecIn(s.workload.env.T, s.database, `
 		create table public.full_disk ();
 		create function public.refuse() returns trigger language plpgsql security definer as $$ begin
 			if exists (select from public.full_disk) then

@@ -28,85 +28,85 @@ import (
 const secretMarker = "marker-5e1f0c9a-"
 
 // policyKinds are the kinds of workload that need a policy, and do not run with the earlier release's cluster.
-var policyKinds = []userKind{
-	{"secrets", "secrets", "cmd/internal/guest.RunCommand", func(c *column) keyUser {
-		return &secretUser{dataless: dataless{guestUser: guestUser{c}}}
+var policyKinds = []workloadKind{
+	{"secrets", "secrets", "cmd/internal/guest.RunCommand", func(w *workload) workloadDriver {
+		return &secretDriver{statelessDriver: statelessDriver{guestDriver: guestDriver{w}}}
 	}},
-	{"certificates", "tls", "cmd/internal/guest.RunCommand", func(c *column) keyUser {
-		return &certificateUser{dataless: dataless{guestUser: guestUser{c}}}
+	{"certificates", "tls", "cmd/internal/guest.RunCommand", func(w *workload) workloadDriver {
+		return &certificateDriver{statelessDriver: statelessDriver{guestDriver: guestDriver{w}}}
 	}},
-	{"`claviger.Open`", "sealed", "internal/sealing", func(c *column) keyUser {
-		return &sealingUser{guestUser: guestUser{c}}
+	{"`claviger.Open`", "sealed", "internal/sealing", func(w *workload) workloadDriver {
+		return &sealingDriver{guestDriver: guestDriver{w}}
 	}},
 }
 
-// dataless is the common part of workloads that store nothing on their disk, and so depend on no key version.
-type dataless struct {
-	guestUser
+// statelessDriver is the common part of workloads that store nothing on their disk, and so depend on no key version.
+type statelessDriver struct {
+	guestDriver
 	written []string
 }
 
-func (*dataless) backup(string) error { return nil }
+func (*statelessDriver) createBackup(string) error { return nil }
 
-func (d *dataless) restore(string, bool) error {
-	d.c.entries = slices.Clone(d.written)
+func (d *statelessDriver) restoreBackup(string, bool) error {
+	d.workload.entries = slices.Clone(d.written)
 	return nil
 }
 
-func (d *dataless) holder() string { return d.c.id }
-func (*dataless) reencrypt(bool) error {
+func (d *statelessDriver) holderName() string { return d.workload.id }
+func (*statelessDriver) reencryptData(bool) error {
 	return errors.New("'key retire' names a user that needs no key")
 }
 
-// shell runs a script in the directory that 'claviger run' has filled.
-func (d *dataless) shell(script string, flags ...string) (string, error) {
-	return d.c.command(append(d.flags(append([]string{"run"}, flags...)...), "--", "sh", "-c", "cd $CLAVIGER_KEYS && "+script)...)
+// runScript runs a script in the directory that 'claviger run' has filled.
+func (d *statelessDriver) runScript(script string, flags ...string) (string, error) {
+	return d.workload.runClaviger(append(d.withGuestFlags(append([]string{"run"}, flags...)...), "--", "sh", "-c", "cd $CLAVIGER_KEYS && "+script)...)
 }
 
-// secretUser has a stored secret for each entry.
-type secretUser struct{ dataless }
+// secretDriver has a stored secret for each entry.
+type secretDriver struct{ statelessDriver }
 
-func (u *secretUser) path(name string) string {
-	return u.c.tenant.policyName() + "/" + name
+func (u *secretDriver) secretPath(name string) string {
+	return u.workload.tenant.policyName() + "/" + name
 }
 
-func (u *secretUser) put(name, text string) error {
-	file := u.c.y.unique("value-")
-	if err := os.WriteFile(u.c.y.path(file), []byte(secretMarker+text+"\n"), 0o600); err != nil {
+func (u *secretDriver) putSecret(name, text string) error {
+	file := u.workload.env.uniqueName("value-")
+	if err := os.WriteFile(u.workload.env.filePath(file), []byte(secretMarker+text+"\n"), 0o600); err != nil {
 		return err
 	}
-	out, err := u.c.command("secret", "put", u.path(name), "--file", file, "--key", "writer")
-	u.c.y.wantNoMarker("the output of 'secret put'", out)
+	out, err := u.workload.runClaviger("secret", "put", u.secretPath(name), "--file", file, "--key", "writer")
+	u.workload.env.wantNoMarker("the output of 'secret put'", out)
 	return err
 }
 
-func (u *secretUser) get(names ...string) ([]string, error) {
+func (u *secretDriver) getSecrets(names ...string) ([]string, error) {
 	var flags []string
 	for _, name := range names {
 		flags = append(flags, "--secret", name+"="+name)
 	}
-	out, err := u.shell("cat "+strings.Join(names, " "), flags...)
+	out, err := u.runScript("cat "+strings.Join(names, " "), flags...)
 	if err == nil && strings.Count(out, secretMarker) != len(names) {
 		return nil, fmt.Errorf("the values of %q are %q", names, out)
 	}
 	return strings.Fields(strings.ReplaceAll(out, secretMarker, "")), err
 }
 
-func (u *secretUser) write(number int, text string) error {
-	err := u.put(fmt.Sprint("entry-", number), text)
+func (u *secretDriver) writeEntry(number int, text string) error {
+	err := u.putSecret(fmt.Sprint("entry-", number), text)
 	if err == nil {
 		u.written = append(u.written[:number], text)
 	}
 	return err
 }
 
-func (u *secretUser) read() (texts []string, err error) {
+func (u *secretDriver) readEntries() (texts []string, err error) {
 	var names []string
 	for number := range u.written {
 		names = append(names, fmt.Sprint("entry-", number))
 	}
 	for some := range slices.Chunk(names, 64) { // the limit of one command
-		part, err := u.get(some...)
+		part, err := u.getSecrets(some...)
 		if err != nil {
 			return nil, err
 		}
@@ -115,10 +115,10 @@ func (u *secretUser) read() (texts []string, err error) {
 	return texts, nil
 }
 
-// certificateUser checks that certificates stay compatible across an event. Writing an entry issues a certificate for a peer. Reading
+// certificateDriver checks that certificates stay compatible across an event. Writing an entry issues a certificate for a peer. Reading
 // issues a new one, and the two must accept each other.
-type certificateUser struct {
-	dataless
+type certificateDriver struct {
+	statelessDriver
 	peer tlsFiles
 }
 
@@ -127,8 +127,8 @@ type tlsFiles struct {
 	bundle *x509.CertPool
 }
 
-func (u *certificateUser) issue() (f tlsFiles, err error) {
-	out, err := u.shell("cat tls/key.pem tls/cert.pem && echo BUNDLE && cat tls/bundle.pem", "--certificate")
+func (u *certificateDriver) issueCertificate() (f tlsFiles, err error) {
+	out, err := u.runScript("cat tls/key.pem tls/cert.pem && echo BUNDLE && cat tls/bundle.pem", "--certificate")
 	if err != nil {
 		return f, err
 	}
@@ -140,8 +140,8 @@ func (u *certificateUser) issue() (f tlsFiles, err error) {
 	return f, err
 }
 
-// accepts verifies the other side's certificate chain against this side's trust bundle.
-func (f tlsFiles) accepts(other tlsFiles) error {
+// verifyPeer verifies the other side's certificate chain against this side's trust bundle.
+func (f tlsFiles) verifyPeer(other tlsFiles) error {
 	links := x509.NewCertPool()
 	for _, der := range other.chain.Certificate[1:] {
 		link, err := x509.ParseCertificate(der)
@@ -154,52 +154,52 @@ func (f tlsFiles) accepts(other tlsFiles) error {
 	return err
 }
 
-func (u *certificateUser) write(number int, text string) error {
-	peer, err := u.issue()
+func (u *certificateDriver) writeEntry(number int, text string) error {
+	peer, err := u.issueCertificate()
 	if err == nil {
 		u.peer, u.written = peer, append(u.written[:number], text)
 	}
 	return err
 }
 
-func (u *certificateUser) read() ([]string, error) {
-	now, err := u.issue()
+func (u *certificateDriver) readEntries() ([]string, error) {
+	now, err := u.issueCertificate()
 	if err != nil {
 		return nil, err
 	}
 	if is, was := now.chain.Leaf.URIs[0].String(), u.peer.chain.Leaf.URIs[0].String(); is != was {
 		return nil, fmt.Errorf("its name is %s, and was %s", is, was)
 	}
-	return u.written, errors.Join(u.peer.accepts(now), now.accepts(u.peer))
+	return u.written, errors.Join(u.peer.verifyPeer(now), now.verifyPeer(u.peer))
 }
 
-func (y *yearWorld) wantNoMarker(where, text string) {
+func (env *lifecycleEnv) wantNoMarker(where, text string) {
 	if strings.Contains(text, secretMarker) {
-		y.T.Errorf("%s has the value of a secret", where)
+		env.T.Errorf("%s has the value of a secret", where)
 	}
 }
 
-// searchNodes searches the nodes' logs, metrics and disks for the values of secrets.
-func (y *yearWorld) searchNodes() {
-	y.T.Helper()
-	for _, slot := range yearSlots {
-		if y.Nodes[slot].Says(secretMarker) {
-			y.T.Errorf("the log of node %s has the value of a secret", slot)
+// checkNodesForLeaks searches the nodes' logs, metrics and disks for the values of secrets.
+func (env *lifecycleEnv) checkNodesForLeaks() {
+	env.T.Helper()
+	for _, slot := range nodeSlots {
+		if env.Nodes[slot].Says(secretMarker) {
+			env.T.Errorf("the log of node %s has the value of a secret", slot)
 		}
-		res, err := http.Get("http://" + y.slots[slot].admin + "/metrics")
-		y.check(err)
+		res, err := http.Get("http://" + env.slots[slot].admin + "/metrics")
+		env.requireNoError(err)
 		metrics, err := io.ReadAll(res.Body)
-		y.check(errors.Join(err, res.Body.Close()))
+		env.requireNoError(errors.Join(err, res.Body.Close()))
 		if !bytes.Contains(metrics, []byte("claviger_")) {
-			y.T.Errorf("node %s has no metrics", slot)
+			env.T.Errorf("node %s has no metrics", slot)
 		}
-		y.wantNoMarker("the metrics of node "+slot, string(metrics))
-		y.check(filepath.WalkDir(y.path(y.slots[slot].data), func(name string, e fs.DirEntry, err error) error {
+		env.wantNoMarker("the metrics of node "+slot, string(metrics))
+		env.requireNoError(filepath.WalkDir(env.filePath(env.slots[slot].data), func(name string, e fs.DirEntry, err error) error {
 			var raw []byte
 			if err == nil && e.Type().IsRegular() {
 				raw, err = os.ReadFile(name)
 			}
-			y.wantNoMarker(name, string(raw))
+			env.wantNoMarker(name, string(raw))
 			if errors.Is(err, fs.ErrNotExist) { // the running node may have removed the file
 				return nil
 			}
@@ -213,20 +213,20 @@ func (y *yearWorld) searchNodes() {
 func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	y := newYearWorld(t, "")
-	n := y.addTenant("shop", true)
-	y.Nodes["b"].Kill()             // so that c has the first values
-	y.openUsers(n, policyKinds[:2]) // secrets and certificates
-	u := n.users[0].keyUser.(*secretUser)
+	env := newLifecycleEnv(t, "")
+	n := env.addTenant("shop", true)
+	env.Nodes["b"].Kill()                   // so that c has the first values
+	env.createWorkloads(n, policyKinds[:2]) // secrets and certificates
+	u := n.workloads[0].workloadDriver.(*secretDriver)
 	put := func(text string, names ...string) {
 		for _, name := range names {
-			y.check(keepTrying(func() error { return u.put(name, text) }))
+			env.requireNoError(keepTrying(func() error { return u.putSecret(name, text) }))
 		}
 	}
 	want := func(name, text string) {
 		t.Helper()
-		y.check(keepTrying(func() error {
-			got, err := u.get(name)
+		env.requireNoError(keepTrying(func() error {
+			got, err := u.getSecrets(name)
 			if said := fmt.Sprint(got, err); !strings.Contains(said, text) {
 				return fmt.Errorf("%s gives %s, want %q", name, said, text)
 			}
@@ -235,40 +235,40 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	}
 	put("old", "changed", "forgotten", "deleted")
 	want("deleted", "[old]")
-	y.bootNode("b")
-	y.AwaitVoters(len(yearSlots))
-	y.Nodes["c"].Kill()
+	env.bootNode("b")
+	env.AwaitVoters(len(nodeSlots))
+	env.Nodes["c"].Kill()
 	put("new", "changed", "forgotten", "added")
-	y.must("secret", "delete", u.path("deleted"), "--key", "writer")
-	y.recoverWith(false, "--source", "c", "--accept-lost-entries")
+	env.mustRunClaviger("secret", "delete", u.secretPath("deleted"), "--key", "writer")
+	env.recoverWith(false, "--source", "c", "--accept-lost-entries")
 
 	const unconfirmed = "a recovery has lost entries"
 	for _, name := range []string{"changed", "forgotten", "deleted", "added"} {
 		want(name, unconfirmed)
 	}
-	if list := y.must("secret", "list", n.policyName(), "--key", "writer"); strings.Count(list, "UNCONFIRMED") != 4 {
+	if list := env.mustRunClaviger("secret", "list", n.policyName(), "--key", "writer"); strings.Count(list, "UNCONFIRMED") != 4 {
 		t.Errorf("the list does not have four unconfirmed secrets:\n%s", list)
 	}
-	service := &credentialsUser{programUser: programUser{guestUser: u.guestUser}, socket: "secret-socket"}
+	service := &credentialsDriver{programDriver: programDriver{guestDriver: u.guestDriver}, socket: "secret-socket"}
 	var err error
-	service.process, err = y.daemon(nil, []string{"msg=ready"}, "claviger", u.flags("credentials", "--secret", "changed=k", "--socket", service.socket)...)
-	y.check(err)
-	if _, err := service.ask(); err == nil {
+	service.process, err = env.launchDaemon(nil, []string{"msg=ready"}, "claviger", u.withGuestFlags("credentials", "--secret", "changed=k", "--socket", service.socket)...)
+	env.requireNoError(err)
+	if _, err := service.requestCredential(); err == nil {
 		t.Error("the credentials service delivered an unconfirmed secret, want a refusal")
 	}
-	y.check(service.process.Await(harness.Timeout, unconfirmed))
+	env.requireNoError(service.process.Await(harness.Timeout, unconfirmed))
 
 	put("again", "changed")
-	y.must("secret", "delete", u.path("deleted"), "--key", "writer")
+	env.mustRunClaviger("secret", "delete", u.secretPath("deleted"), "--key", "writer")
 	want("changed", unconfirmed)
 
-	y.must("policy", "registers", n.policyName(), "--confirm", "--key", "approver")
-	if value, err := service.ask(); err != nil || value != secretMarker+"again\n" {
+	env.mustRunClaviger("policy", "registers", n.policyName(), "--confirm", "--key", "approver")
+	if value, err := service.requestCredential(); err != nil || value != secretMarker+"again\n" {
 		t.Errorf("after the confirmation, the credentials service returned %q, %v; want the latest value", value, err)
 	}
 	want("deleted", "was deleted")
 	want("forgotten", "[old]")
 	want("added", "has no secret")
-	y.each(func(c *column) error { return errors.Join(c.verify(), c.add("after the loss")) })
-	y.searchNodes()
+	env.forEachWorkload(func(w *workload) error { return errors.Join(w.verifyEntries(), w.addEntry("after the loss")) })
+	env.checkNodesForLeaks()
 }

@@ -21,9 +21,9 @@ import (
 // This file has the drivers of the workloads that have encrypted stores: apps and function hosts. workloadDriver documents their methods,
 // and doc.go defines the terms.
 
-// storeUser is what apps and function hosts have in common: a daemon with a directory, and perhaps a database.
-type storeUser struct {
-	c        *column
+// storeDriver is what apps and function hosts have in common: a daemon with a directory, and perhaps a database.
+type storeDriver struct {
+	workload *workload
 	listen   string
 	data     string
 	database string // its name; empty: the stores are in files
@@ -35,39 +35,39 @@ type storeUser struct {
 
 // Log messages of apps and function hosts.
 const (
-	waitsForPeople = "waiting for approval"
-	storesMoved    = "all stores have moved to the newest key version"
+	waitsForApproval = "waiting for approval"
+	storesMoved      = "all stores have moved to the newest key version"
 )
 
-func newStoreUser(c *column, serving string, inDatabase bool) storeUser {
-	s := storeUser{c: c, listen: harness.Address(c.y.T), data: "data/" + c.id, serving: serving}
+func newStoreDriver(w *workload, serving string, inDatabase bool) storeDriver {
+	s := storeDriver{workload: w, listen: harness.Address(w.env.T), data: "data/" + w.id, serving: serving}
 	if inDatabase {
-		s.database = c.y.newDatabase("template1")
+		s.database = w.env.newDatabase("template1")
 	}
 	return s
 }
 
-func (y *yearWorld) newDatabase(template string) string {
-	name := y.unique("stores")
-	y.server.Exec(y.T, fmt.Sprintf("create database %s owner %s template %s", name, postgrestest.Role, template))
+func (env *lifecycleEnv) newDatabase(template string) string {
+	name := env.uniqueName("stores")
+	env.server.Exec(env.T, fmt.Sprintf("create database %s owner %s template %s", name, postgrestest.Role, template))
 	return name
 }
 
-func (s *storeUser) stores() *storeUser { return s }
+func (s *storeDriver) asStore() *storeDriver { return s }
 
-func (s *storeUser) url() string {
+func (s *storeDriver) databaseURL() string {
 	if s.database == "" {
 		return ""
 	}
-	return strings.Replace(s.c.y.server.URL(), "/"+postgrestest.Database+"?", "/"+s.database+"?", 1)
+	return strings.Replace(s.workload.env.server.URL(), "/"+postgrestest.Database+"?", "/"+s.database+"?", 1)
 }
 
-func (s *storeUser) start() (err error) {
+func (s *storeDriver) startWorkload() (err error) {
 	s.process, err = s.launch()
 	return err
 }
 
-func (s *storeUser) stop(with syscall.Signal) { endProcess(s.process, with) }
+func (s *storeDriver) stopWith(with syscall.Signal) { endProcess(s.process, with) }
 
 func endProcess(p *processtest.Process, with syscall.Signal) {
 	if p != nil {
@@ -75,32 +75,32 @@ func endProcess(p *processtest.Process, with syscall.Signal) {
 	}
 }
 
-func (s *storeUser) backup(file string) error {
-	_, err := s.c.command("backup", "create", s.data, file)
+func (s *storeDriver) createBackup(file string) error {
+	_, err := s.workload.runClaviger("backup", "create", s.data, file)
 	return err
 }
 
-// unpack restores a backup into a new directory or database.
-func (s *storeUser) unpack(file string) error {
-	s.data, s.restored = s.c.y.unique("data/restored-"), true
+// unpackBackup restores a backup into a new directory or database.
+func (s *storeDriver) unpackBackup(file string) error {
+	s.data, s.restored = s.workload.env.uniqueName("data/restored-"), true
 	if s.database != "" {
-		s.database = s.c.y.newDatabase("template1")
+		s.database = s.workload.env.newDatabase("template1")
 	}
-	_, err := s.c.command("backup", "restore", file, cmp.Or(s.url(), s.data))
+	_, err := s.workload.runClaviger("backup", "restore", file, cmp.Or(s.databaseURL(), s.data))
 	return err
 }
 
-func (s *storeUser) restore(file string, interrupt bool) error {
-	if err := s.unpack(file); err != nil {
+func (s *storeDriver) restoreBackup(file string, interrupt bool) error {
+	if err := s.unpackBackup(file); err != nil {
 		return err
 	}
-	err := s.start()
+	err := s.startWorkload()
 	if err == nil && interrupt {
-		s.stop(syscall.SIGKILL)
-		err = s.start()
+		s.stopWith(syscall.SIGKILL)
+		err = s.startWorkload()
 	}
 	if err == nil && !s.process.Says(s.serving) {
-		_, err = s.c.command("policy", "registers", s.c.tenant.policyName(), "--accept-all", file, "--key", "approver")
+		_, err = s.workload.runClaviger("policy", "registers", s.workload.tenant.policyName(), "--accept-all", file, "--key", "approver")
 	}
 	if err != nil {
 		return err
@@ -108,11 +108,11 @@ func (s *storeUser) restore(file string, interrupt bool) error {
 	return s.process.Await(harness.Timeout, s.serving)
 }
 
-// call runs a client's command. If it fails after a restore and suggests the flag acceptOlder, it is repeated with that flag.
-func (s *storeUser) call(acceptOlder string, args ...string) (string, error) {
-	out, err := s.c.command(args...)
+// runClient runs a client's command. If it fails after a restore and suggests the flag acceptOlder, it is repeated with that flag.
+func (s *storeDriver) runClient(acceptOlder string, args ...string) (string, error) {
+	out, err := s.workload.runClaviger(args...)
 	if err != nil && s.restored && strings.Contains(err.Error(), acceptOlder) {
-		out, err = s.c.command(append(args, acceptOlder)...)
+		out, err = s.workload.runClaviger(append(args, acceptOlder)...)
 	}
 	s.restored = s.restored && err != nil
 	return strings.TrimSpace(out), err
@@ -120,8 +120,8 @@ func (s *storeUser) call(acceptOlder string, args ...string) (string, error) {
 
 var bytesWritten = regexp.MustCompile(`wchar: (\d+)`)
 
-// output returns how many bytes the daemon has written to files and connections.
-func (s *storeUser) output() (n int, err error) {
+// countWrittenBytes returns how many bytes the daemon has written to files and connections.
+func (s *storeDriver) countWrittenBytes() (n int, err error) {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.process.Cmd.Process.Pid))
 	if err != nil {
 		return 0, err
@@ -132,9 +132,9 @@ func (s *storeUser) output() (n int, err error) {
 
 // freezeInRotation suspends the daemon once it has written 1 MiB more than before. That is an eighth of the ballast, which the caller must
 // have written.
-func (s *storeUser) freezeInRotation(before int) error {
+func (s *storeDriver) freezeInRotation(before int) error {
 	for limit := time.Now().Add(harness.Timeout); time.Now().Before(limit); time.Sleep(time.Millisecond) {
-		now, err := s.output()
+		now, err := s.countWrittenBytes()
 		if err != nil {
 			return err
 		}
@@ -145,37 +145,37 @@ func (s *storeUser) freezeInRotation(before int) error {
 	return errors.New("the stores do not begin to move")
 }
 
-// hasMoved reports whether the daemon has logged that its stores use the newest key version.
-func (s *storeUser) hasMoved() bool {
-	return regexp.MustCompile(fmt.Sprintf(`%s.* version=%d `, storesMoved, s.c.tenant.counter)).MatchString(s.process.Output())
+// isReencrypted reports whether the daemon has logged that its stores use the newest key version.
+func (s *storeDriver) isReencrypted() bool {
+	return regexp.MustCompile(fmt.Sprintf(`%s.* version=%d `, storesMoved, s.workload.tenant.counter)).MatchString(s.process.Output())
 }
 
-func (s *storeUser) awaitMove() error {
+func (s *storeDriver) awaitReencryption() error {
 	return keepTrying(func() error {
-		if !s.hasMoved() {
-			return fmt.Errorf("the stores have not moved to version %d", s.c.tenant.counter)
+		if !s.isReencrypted() {
+			return fmt.Errorf("the stores have not moved to version %d", s.workload.tenant.counter)
 		}
 		return nil
 	})
 }
 
-// appUser drives the app in testdata/diary.
-type appUser struct {
-	storeUser
+// appDriver drives the app in testdata/diary.
+type appDriver struct {
+	storeDriver
 	name string
 }
 
-func newAppUser(c *column, inDatabase bool) keyUser {
-	a := &appUser{newStoreUser(c, "msg=listening", inDatabase), appName(inDatabase)}
+func newAppDriver(w *workload, inDatabase bool) workloadDriver {
+	a := &appDriver{newStoreDriver(w, "msg=listening", inDatabase), appName(inDatabase)}
 	a.launch = func() (*processtest.Process, error) {
 		env := []string{
-			"DIARY_NAME=" + a.name, "DIARY_POLICY=" + c.tenant.policy, fmt.Sprint("DIARY_VERSION=", c.y.version),
-			"CLAVIGER_MACHINE=" + c.machine, "CLAVIGER_DATA=" + a.data, "CLAVIGER_STORE=" + a.url(), "CLAVIGER_LISTEN=" + a.listen,
+			"DIARY_NAME=" + a.name, "DIARY_POLICY=" + w.tenant.policy, fmt.Sprint("DIARY_VERSION=", w.env.version),
+			"CLAVIGER_MACHINE=" + w.machine, "CLAVIGER_DATA=" + a.data, "CLAVIGER_STORE=" + a.databaseURL(), "CLAVIGER_LISTEN=" + a.listen,
 		}
-		if c.y.release == "" {
-			env = append(env, "CLAVIGER_SIM_KIND="+string(c.y.kind))
+		if w.env.release == "" {
+			env = append(env, "CLAVIGER_SIM_KIND="+string(w.env.kind))
 		}
-		return c.y.daemon(env, []string{a.serving, waitsForPeople}, "diary")
+		return w.env.launchDaemon(env, []string{a.serving, waitsForApproval}, "diary")
 	}
 	return a
 }
@@ -187,38 +187,38 @@ func appName(inDatabase bool) string {
 	return "diary"
 }
 
-func (a *appUser) create() error { return a.start() }
+func (a *appDriver) setUp() error { return a.startWorkload() }
 
-func (a *appUser) letter(topic, text string) (string, error) {
-	out, err := a.call("--resume", "app", "call", a.name, topic, text, "--url", "http://"+a.listen, "--as", a.c.id+".sender",
-		"--constraint", a.c.binding(a.c.y.kind, a.name))
+func (a *appDriver) sendMessage(topic, text string) (string, error) {
+	out, err := a.runClient("--resume", "app", "call", a.name, topic, text, "--url", "http://"+a.listen, "--as", a.workload.id+".sender",
+		"--constraint", a.workload.keyConstraint(a.workload.env.kind, a.name))
 	if strings.HasPrefix(out, "error: ") {
 		return "", errors.New(out)
 	}
 	return out, err
 }
 
-func (a *appUser) write(number int, text string) error {
-	_, err := a.letter("write", fmt.Sprint(number, " ", text))
+func (a *appDriver) writeEntry(number int, text string) error {
+	_, err := a.sendMessage("write", fmt.Sprint(number, " ", text))
 	return err
 }
 
-func (a *appUser) read() ([]string, error) {
-	out, err := a.letter("read", "all")
+func (a *appDriver) readEntries() ([]string, error) {
+	out, err := a.sendMessage("read", "all")
 	return strings.Fields(out), err
 }
 
-func (a *appUser) fill() error {
-	_, err := a.letter("fill", "all")
+func (a *appDriver) writeBallast() error {
+	_, err := a.sendMessage("fill", "all")
 	return err
 }
 
-func (a *appUser) holder() string { return "program:" + a.name + "/" }
+func (a *appDriver) holderName() string { return "program:" + a.name + "/" }
 
-func (a *appUser) reencrypt(bool) error {
-	version, err := a.letter("reencrypt", "all")
+func (a *appDriver) reencryptData(bool) error {
+	version, err := a.sendMessage("reencrypt", "all")
 	if err == nil {
-		_, err = a.letter("moved", version)
+		_, err = a.sendMessage("moved", version)
 	}
 	return err
 }
@@ -244,90 +244,90 @@ export async function read(withSecret) {
 }
 `
 
-// hostUser is a function host with one project.
-type hostUser struct {
-	storeUser
+// hostDriver is a function host with one project.
+type hostDriver struct {
+	storeDriver
 	project    string
 	withSecret bool     // false if the earlier release, which has no secrets, deployed the code
 	env        []string // of the daemon
 	flags      []string // of the commands that call the project
 }
 
-func newHostUser(c *column, inDatabase bool) keyUser {
-	h := &hostUser{storeUser: newStoreUser(c, "msg=ready", inDatabase), project: c.id}
-	adminAddress := harness.Address(c.y.T)
+func newHostDriver(w *workload, inDatabase bool) workloadDriver {
+	h := &hostDriver{storeDriver: newStoreDriver(w, "msg=ready", inDatabase), project: w.id}
+	adminAddress := harness.Address(w.env.T)
 	h.launch = func() (*processtest.Process, error) {
 		more, kind := "", ""
 		if h.database != "" {
-			more = fmt.Sprintf("store: %q\n", h.url())
+			more = fmt.Sprintf("store: %q\n", h.databaseURL())
 		}
-		if c.y.release == "" {
-			kind = ", kind: " + string(c.y.kind)
+		if w.env.release == "" {
+			kind = ", kind: " + string(w.env.kind)
 		}
-		c.y.WriteFile(c.id+".yaml", fmt.Sprintf("listen: {api: '%s', admin: '%s'}\ndata: %s\ncluster: cluster.json\nruntime: %q\nopen_to_any_owner: true\n"+
+		w.env.WriteFile(w.id+".yaml", fmt.Sprintf("listen: {api: '%s', admin: '%s'}\ndata: %s\ncluster: cluster.json\nruntime: %q\nopen_to_any_owner: true\n"+
 			"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, image: '%d'%s}\n%s",
-			h.listen, adminAddress, h.data, c.tenant.policy, c.machine, c.y.version, kind, more))
-		return c.y.daemon(h.env, []string{h.serving, waitsForPeople}, "claviger-fn-sim", c.id+".yaml")
+			h.listen, adminAddress, h.data, w.tenant.policy, w.machine, w.env.version, kind, more))
+		return w.env.launchDaemon(h.env, []string{h.serving, waitsForApproval}, "claviger-fn-sim", w.id+".yaml")
 	}
 	return h
 }
 
-func (h *hostUser) create() error {
-	if err := h.start(); err != nil {
+func (h *hostDriver) setUp() error {
+	if err := h.startWorkload(); err != nil {
 		return err
 	}
-	return h.deploy()
+	return h.deployDiary()
 }
 
-func (h *hostUser) initProject(flags ...string) error {
-	_, err := h.c.command(append([]string{"fn", "init", h.project, "--host", "http://" + h.listen, "--runtime", h.c.binding(h.c.y.kind, hostImage)}, flags...)...)
+func (h *hostDriver) initProject(flags ...string) error {
+	_, err := h.workload.runClaviger(append([]string{"fn", "init", h.project, "--host", "http://" + h.listen, "--runtime", h.workload.keyConstraint(h.workload.env.kind, hostImage)}, flags...)...)
 	return err
 }
 
-func (h *hostUser) deploy() error {
-	y := h.c.y
+func (h *hostDriver) deployDiary() error {
+	env := h.workload.env
 	if err := h.initProject(); err != nil {
 		return err
 	}
-	y.WriteFile(h.project+"/index.js", diaryFunctions)
-	h.withSecret = y.release == ""
-	_, err := h.c.command("fn", "deploy", "--dir", h.project)
+	env.WriteFile(h.project+"/index.js", diaryFunctions)
+	h.withSecret = env.release == ""
+	_, err := h.workload.runClaviger("fn", "deploy", "--dir", h.project)
 	return err
 }
 
-func (h *hostUser) function(args ...string) (string, error) {
-	return h.call("--accept-older-state-unsafe", slices.Concat([]string{"fn", "call", "--dir", h.project}, h.flags, args)...)
+func (h *hostDriver) callFunction(args ...string) (string, error) {
+	return h.runClient("--accept-older-state-unsafe", slices.Concat([]string{"fn", "call", "--dir", h.project}, h.flags, args)...)
 }
 
-func (h *hostUser) write(number int, text string) error {
-	if _, err := h.function("write", fmt.Sprint(number), `"`+text+`"`); err != nil || !h.withSecret {
+func (h *hostDriver) writeEntry(number int, text string) error {
+	if _, err := h.callFunction("write", fmt.Sprint(number), `"`+text+`"`); err != nil || !h.withSecret {
 		return err
 	}
 	file, lines := h.project+"/.env", "LAST="+secretMarker+text+"\n"
 	if number == 0 {
 		lines += "FIRST=" + secretMarker + text + "\n"
 	}
-	if err := os.WriteFile(h.c.y.path(file), []byte(lines), 0o600); err != nil {
+	if err := os.WriteFile(h.workload.env.filePath(file), []byte(lines), 0o600); err != nil {
 		return err
 	}
-	_, err := h.c.command(append([]string{"fn", "secret", "put", "--env-file", file, "--dir", h.project}, h.flags...)...)
+	_, err := h.workload.runClaviger(append([]string{"fn", "secret", "put", "--env-file", file, "--dir", h.project}, h.flags...)...)
 	return err
 }
 
-func (h *hostUser) read() ([]string, error) {
-	out, err := h.function("read", fmt.Sprint(h.withSecret))
+func (h *hostDriver) readEntries() ([]string, error) {
+	out, err := h.callFunction("read", fmt.Sprint(h.withSecret))
 	return strings.Fields(strings.Trim(out, `"`)), err
 }
 
-func (h *hostUser) fill() (err error) {
+func (h *hostDriver) writeBallast() (err error) {
 	for from := 0; from < 128 && err == nil; from += 16 {
-		_, err = h.function("fill", fmt.Sprint(from))
+		_, err = h.callFunction("fill", fmt.Sprint(from))
 	}
 	return err
 }
 
-func (h *hostUser) holder() string { return "program:functions/" }
+func (h *hostDriver) holderName() string { return "program:functions/" }
 
-func (h *hostUser) reencrypt(bool) error {
+func (h *hostDriver) reencryptData(bool) error {
 	return errors.New("the cluster holds a key of functions, which their host should have copied")
 }

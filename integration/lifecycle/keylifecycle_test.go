@@ -25,7 +25,7 @@ import (
 // The tests in this file run events, such as a key rotation or a recovery, against every kind of workload. They record what happens to each
 // workload's data and who had to act, and compare that with the tables in keylifecycle.md. doc.go defines the terms.
 
-const yearPage = "integration/lifecycle/keylifecycle.md"
+const resultsPage = "integration/lifecycle/keylifecycle.md"
 
 // The possible outcomes for a workload's data, as keylifecycle.md spells them.
 const (
@@ -35,108 +35,108 @@ const (
 	dataLost     = "LOST"
 )
 
-// yearRow is the result of one event: the outcome for each workload, and the manual actions that were needed.
-type yearRow struct {
+// eventResult is the result of one event: the outcome for each workload, and the manual actions that were needed.
+type eventResult struct {
 	event    string
-	outcomes map[*column]string
-	acts     []act
+	outcomes map[*workload]string
+	actions  []manualAction
 }
 
-// newYear starts a cluster, and one workload of each kind under one policy.
-func newYear(t *testing.T) *yearWorld {
-	y := newYearWorld(t, "")
-	y.openUsers(y.addTenant("shop", true), slices.Concat(userKinds, policyKinds))
-	return y
+// startAllWorkloads starts a cluster, and one workload of each kind under one policy.
+func startAllWorkloads(t *testing.T) *lifecycleEnv {
+	env := newLifecycleEnv(t, "")
+	env.createWorkloads(env.addTenant("shop", true), slices.Concat(workloadKinds, policyKinds))
+	return env
 }
 
-// play runs an event. Each workload then reads all its entries, and writes one more.
-func (y *yearWorld) play(e yearEvent, interrupt bool) yearRow {
-	y.T.Helper()
+// playEvent runs an event. Each workload then reads all its entries, and writes one more.
+func (env *lifecycleEnv) playEvent(e lifecycleEvent, interrupt bool) eventResult {
+	env.T.Helper()
 	began := time.Now()
-	had := map[*column][]string{}
-	for _, c := range y.users() {
-		had[c] = c.entries
+	had := map[*workload][]string{}
+	for _, w := range env.allWorkloads() {
+		had[w] = w.entries
 	}
-	y.takeActs()
-	e.play(y, interrupt)
-	row := yearRow{event: e.name, outcomes: map[*column]string{}}
-	failures := y.failures(func(c *column) error {
-		if err := c.verify(); err != nil {
+	env.takeActions()
+	e.play(env, interrupt)
+	row := eventResult{event: e.name, outcomes: map[*workload]string{}}
+	failures := env.collectErrors(func(w *workload) error {
+		if err := w.verifyEntries(); err != nil {
 			return err
 		}
-		return c.add("after " + e.name)
+		return w.addEntry("after " + e.name)
 	})
-	for _, c := range y.users() {
+	for _, w := range env.allWorkloads() {
 		switch {
-		case failures[c] != nil:
-			y.T.Errorf("%s: %s: %v", e.name, c.id, failures[c])
-			row.outcomes[c] = dataLost
-		case len(c.entries) <= len(had[c]):
-			row.outcomes[c] = dataOfBackup
+		case failures[w] != nil:
+			env.T.Errorf("after the event %s, %s cannot read or write its entries: %v", e.name, w.id, failures[w])
+			row.outcomes[w] = dataLost
+		case len(w.entries) <= len(had[w]):
+			row.outcomes[w] = dataOfBackup
 		default:
-			row.outcomes[c] = dataKept
+			row.outcomes[w] = dataKept
 		}
 	}
-	row.acts = y.takeActs()
-	y.T.Logf("%s (%.1f s)", row.format(y.users()), time.Since(began).Seconds())
+	row.actions = env.takeActions()
+	env.T.Logf("%s (%.1f s)", row.formatRow(env.allWorkloads()), time.Since(began).Seconds())
 	return row
 }
 
-// failures calls do for all workloads in parallel, and returns the error of each.
-func (y *yearWorld) failures(do func(*column) error) map[*column]error {
-	errs := map[*column]error{}
-	y.each(func(c *column) error {
-		err := do(c)
-		y.mu.Lock()
-		defer y.mu.Unlock()
-		errs[c] = err
+// collectErrors calls do for all workloads in parallel, and returns the error of each.
+func (env *lifecycleEnv) collectErrors(do func(*workload) error) map[*workload]error {
+	errs := map[*workload]error{}
+	env.forEachWorkload(func(w *workload) error {
+		err := do(w)
+		env.mu.Lock()
+		defer env.mu.Unlock()
+		errs[w] = err
 		return nil
 	})
 	return errs
 }
 
-// roles returns the roles that had to act for one workload. For nil, it returns those that acted for all workloads.
-func (r yearRow) roles(user *column) []string {
+// rolesFor returns the roles that had to act for one workload. For nil, it returns those that acted for all workloads.
+func (r eventResult) rolesFor(owner *workload) []string {
 	found := map[string]bool{}
-	for _, a := range r.acts {
-		if a.user == user {
+	for _, a := range r.actions {
+		if a.workload == owner {
 			found[a.role] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(found))
 }
 
-// format returns the result as a table row of keylifecycle.md.
-func (r yearRow) format(users []*column) string {
-	signers := strings.Join(r.roles(nil), ", ")
+// formatRow returns the result as a table row of keylifecycle.md.
+func (r eventResult) formatRow(workloads []*workload) string {
+	signers := strings.Join(r.rolesFor(nil), ", ")
 	if signers == "" {
 		signers = "nobody"
 	}
 	line := []string{r.event, signers}
-	for _, c := range users {
-		line = append(line, strings.Join(append([]string{r.outcomes[c]}, r.roles(c)...), ", "))
+	for _, w := range workloads {
+		line = append(line, strings.Join(append([]string{r.outcomes[w]}, r.rolesFor(w)...), ", "))
 	}
 	return "| " + strings.Join(line, " | ") + " |"
 }
 
 // wantTable fails the test unless keylifecycle.md has a table with exactly these rows.
-func (y *yearWorld) wantTable(t *testing.T, rows []yearRow) {
+func (env *lifecycleEnv) wantTable(t *testing.T, rows []eventResult) {
 	t.Helper()
 	table := "| event | who signs for all |"
-	for _, c := range y.users() {
-		table += " " + c.kind.title + " |"
+	for _, w := range env.allWorkloads() {
+		table += " " + w.kind.title + " |"
 	}
-	table += "\n|" + strings.Repeat("---|", len(y.users())+2) + "\n"
+	table += "\n|" + strings.Repeat("---|", len(env.allWorkloads())+2) + "\n"
 	for _, row := range rows {
-		table += row.format(y.users()) + "\n"
+		table += row.formatRow(env.allWorkloads()) + "\n"
 	}
-	if !strings.Contains(repo.ReadFile(t, yearPage), "\n\n"+table+"\n") {
-		t.Errorf("%s does not have the table that was measured:\n%s", yearPage, table)
+	if !strings.Contains(repo.ReadFile(t, resultsPage), "\n\n"+table+"\n") {
+		t.Errorf("%s does not have the table that was measured:\n%s", resultsPage, table)
 	}
 }
 
-// summarize logs the number of table cells, and how many have each bad outcome.
-func summarize(t testing.TB, what string, rows []yearRow) {
+// logOutcomes logs the number of table cells, and how many have each bad outcome.
+func logOutcomes(t testing.TB, what string, rows []eventResult) {
 	t.Helper()
 	count := map[string]int{}
 	all := 0
@@ -149,27 +149,27 @@ func summarize(t testing.TB, what string, rows []yearRow) {
 	t.Logf("%s: %d cells; %d lose data, %d need the old image, %d go back to their backup", what, all, count[dataLost], count[dataOldImage], count[dataOfBackup])
 }
 
-// playEach runs all events, and compares the results with the table "With a policy".
-func playEach(t *testing.T, interrupt bool) {
-	y := newYear(t)
-	y.wantTable(t, y.playAll(yearEvents, interrupt))
+// checkPolicyTable runs all events, and compares the results with the table "With a policy".
+func checkPolicyTable(t *testing.T, interrupt bool) {
+	env := startAllWorkloads(t)
+	env.wantTable(t, env.playAll(allEvents, interrupt))
 }
 
 // playAll runs each event once. It restarts all workloads after each, because a daemon might serve data from memory that it can no longer
 // decrypt from disk.
-func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow) {
+func (env *lifecycleEnv) playAll(events []lifecycleEvent, interrupt bool) (rows []eventResult) {
 	for _, e := range events {
 		if e.name == restoreEvent.name {
-			y.each(func(c *column) error { return errors.Join(c.save(), c.add("after the backup")) })
+			env.forEachWorkload(func(w *workload) error { return errors.Join(w.saveBackup(), w.addEntry("after the backup")) })
 		}
-		rows = append(rows, y.play(e, interrupt))
-		if y.T.Failed() {
+		rows = append(rows, env.playEvent(e, interrupt))
+		if env.T.Failed() {
 			break
 		}
-		y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
+		env.forEachWorkload(func(w *workload) error { return errors.Join(w.restartWith(syscall.SIGTERM), w.verifyEntries()) })
 	}
-	y.searchNodes()
-	summarize(y.T, "with a policy", rows)
+	env.checkNodesForLeaks()
+	logOutcomes(env.T, "with a policy", rows)
 	return rows
 }
 
@@ -177,14 +177,14 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 func TestKeyLifecycleEvents(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	playEach(t, false)
+	checkPolicyTable(t, false)
 }
 
 // TestKeyLifecycleEventsInterrupted kills processes in the middle of each event. The table must be the same.
 func TestKeyLifecycleEventsInterrupted(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	playEach(t, true)
+	checkPolicyTable(t, true)
 }
 
 // TestKeyLifecycleReleaseBeforeFirmwareArrives checks that no data is lost if a software release is installed between the announcement of a
@@ -192,9 +192,9 @@ func TestKeyLifecycleEventsInterrupted(t *testing.T) {
 func TestKeyLifecycleReleaseBeforeFirmwareArrives(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y := newYear(t)
-	for _, e := range []yearEvent{{"announcement", (*yearWorld).announceFirmware}, releaseEvent, {"arrival", (*yearWorld).installFirmware}, releaseEvent} {
-		y.play(e, false)
+	env := startAllWorkloads(t)
+	for _, e := range []lifecycleEvent{{"announcement", (*lifecycleEnv).announceFirmware}, releaseEvent, {"arrival", (*lifecycleEnv).installFirmware}, releaseEvent} {
+		env.playEvent(e, false)
 	}
 }
 
@@ -205,94 +205,94 @@ var otherKey = regexp.MustCompile(`(?:sealed under|encrypted with) another key|s
 func TestKeyLifecycleWithoutPolicy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	y := newYearWorld(t, "")
-	y.wantTable(t, y.playWithoutPolicy(t, kernelEvent, releaseEvent, firmwareEvent)) // the firmware is last, as it loses all data
+	env := newLifecycleEnv(t, "")
+	env.wantTable(t, env.playWithoutPolicy(t, kernelEvent, releaseEvent, firmwareEvent)) // the firmware is last, as it loses all data
 }
 
 // playWithoutPolicy starts all workloads without a policy. After each event it tries their new image, and then their old one.
-func (y *yearWorld) playWithoutPolicy(t *testing.T, events ...yearEvent) (rows []yearRow) {
-	y.openUsers(y.addTenant("shop", false), userKinds)
-	startAndRead := func(c *column) error {
-		if err := c.restart(syscall.SIGTERM); err != nil {
+func (env *lifecycleEnv) playWithoutPolicy(t *testing.T, events ...lifecycleEvent) (rows []eventResult) {
+	env.createWorkloads(env.addTenant("shop", false), workloadKinds)
+	startAndRead := func(w *workload) error {
+		if err := w.restartWith(syscall.SIGTERM); err != nil {
 			return err
 		}
-		texts, err := c.read()
-		if err == nil && !slices.Equal(texts, c.entries) {
-			return fmt.Errorf("it has %q, want %q", texts, c.entries)
+		texts, err := w.readEntries()
+		if err == nil && !slices.Equal(texts, w.entries) {
+			return fmt.Errorf("it has %q, want %q", texts, w.entries)
 		}
 		return err
 	}
 	for _, e := range events {
-		old := y.version
-		y.takeActs()
-		e.play(y, false)
-		withNew := y.failures(startAndRead)
-		y.version = old
-		withOld := y.failures(startAndRead)
-		row := yearRow{event: e.name, outcomes: map[*column]string{}, acts: y.takeActs()}
-		for _, c := range y.users() {
-			for _, err := range []error{withNew[c], withOld[c]} {
+		old := env.version
+		env.takeActions()
+		e.play(env, false)
+		withNew := env.collectErrors(startAndRead)
+		env.version = old
+		withOld := env.collectErrors(startAndRead)
+		row := eventResult{event: e.name, outcomes: map[*workload]string{}, actions: env.takeActions()}
+		for _, w := range env.allWorkloads() {
+			for _, err := range []error{withNew[w], withOld[w]} {
 				if err != nil && !otherKey.MatchString(err.Error()) {
-					t.Errorf("%s: %s fails for another reason than its key: %v", e.name, c.id, err)
+					t.Errorf("%s: %s fails for another reason than its key: %v", e.name, w.id, err)
 				}
 			}
 			switch {
-			case withNew[c] == nil:
-				row.outcomes[c] = dataKept
-			case withOld[c] == nil:
-				row.outcomes[c] = dataOldImage
-				y.check(c.add("after " + e.name))
+			case withNew[w] == nil:
+				row.outcomes[w] = dataKept
+			case withOld[w] == nil:
+				row.outcomes[w] = dataOldImage
+				env.requireNoError(w.addEntry("after " + e.name))
 			default:
-				row.outcomes[c] = dataLost
+				row.outcomes[w] = dataLost
 			}
 		}
 		rows = append(rows, row)
 	}
-	summarize(t, "without a policy", rows)
+	logOutcomes(t, "without a policy", rows)
 	return rows
 }
 
 // allPairs returns a sequence in which each event follows each event once: a de Bruijn sequence. No retirement comes before its rotation.
-func allPairs() (walk []yearEvent) {
-	for i, first := range yearEvents {
+func allPairs() (walk []lifecycleEvent) {
+	for i, first := range allEvents {
 		walk = append(walk, first)
-		for _, second := range yearEvents[i+1:] {
+		for _, second := range allEvents[i+1:] {
 			walk = append(walk, first, second)
 		}
 	}
-	return append(walk, yearEvents[0])
+	return append(walk, allEvents[0])
 }
 
 // TestKeyLifecyclePairs plays all ordered pairs of events. A restore uses the backups from before the event that it follows.
 func TestKeyLifecyclePairs(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y := newYear(t)
+	env := startAllWorkloads(t)
 	walk := allPairs()
-	page := repo.ReadFile(t, yearPage)
-	var rows []yearRow
+	page := repo.ReadFile(t, resultsPage)
+	var rows []eventResult
 	played := map[[2]string]bool{}
 	for i, e := range walk {
 		if i+1 < len(walk) && walk[i+1].name == restoreEvent.name && e.name != restoreEvent.name {
-			y.each((*column).save)
+			env.forEachWorkload((*workload).saveBackup)
 		}
-		row := y.play(e, false)
+		row := env.playEvent(e, false)
 		if i > 0 {
 			rows = append(rows, row)
 			played[[2]string{walk[i-1].name, e.name}] = true
 		}
-		if !withinPage(page, row.format(y.users())) {
-			t.Errorf("the row logged above has another outcome or needs more roles than %s states", yearPage)
+		if !withinPage(page, row.formatRow(env.allWorkloads())) {
+			t.Errorf("the row logged above has another outcome or needs more roles than %s states", resultsPage)
 		}
 		if t.Failed() {
 			break
 		}
 	}
-	summarize(t, fmt.Sprint(len(played), " pairs"), rows)
-	if len(played) != len(yearEvents)*len(yearEvents) {
+	logOutcomes(t, fmt.Sprint(len(played), " pairs"), rows)
+	if len(played) != len(allEvents)*len(allEvents) {
 		t.Error("the test did not cover every ordered pair of events")
 	}
-	y.each(func(c *column) error { return errors.Join(c.restart(syscall.SIGTERM), c.verify()) })
+	env.forEachWorkload(func(w *workload) error { return errors.Join(w.restartWith(syscall.SIGTERM), w.verifyEntries()) })
 }
 
 // withinPage reports whether a row has the outcomes of the page's first table, and needs no additional roles. It may need fewer.
@@ -316,15 +316,15 @@ func withinPage(page, row string) bool {
 func TestKeyLifecycleOperatorSignatures(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y := newYear(t)
-	var rows []yearRow
+	env := startAllWorkloads(t)
+	var rows []eventResult
 	meetings, withoutNotice := 0, []string{}
-	for _, e := range []yearEvent{
-		moveEvent, releaseEvent, moveEvent, firmwareEvent, moveEvent, releaseEvent, recoveryEvent,
-		moveEvent, releaseEvent, moveEvent, firmwareEvent, moveEvent, releaseEvent,
+	for _, e := range []lifecycleEvent{
+		rescheduleEvent, releaseEvent, rescheduleEvent, firmwareEvent, rescheduleEvent, releaseEvent, recoveryEvent,
+		rescheduleEvent, releaseEvent, rescheduleEvent, firmwareEvent, rescheduleEvent, releaseEvent,
 	} {
-		row := y.play(e, false)
-		for _, a := range row.acts {
+		row := env.playEvent(e, false)
+		for _, a := range row.actions {
 			if a.statement {
 				meetings++
 			}
@@ -334,11 +334,11 @@ func TestKeyLifecycleOperatorSignatures(t *testing.T) {
 		}
 		rows = append(rows, row)
 	}
-	summarize(t, "the year", rows)
+	logOutcomes(t, "the year", rows)
 	result := fmt.Sprintf("The operators meet **%d times**, %d of them without notice", meetings, len(withoutNotice))
 	t.Logf("%s: %q", result, withoutNotice)
-	if meetings > 7 || !slices.Equal(withoutNotice, []string{recoveryEvent.name}) || !strings.Contains(repo.ReadFile(t, yearPage), result) {
-		t.Errorf("want 7 meetings at most, only the recovery without notice, and these numbers in %s", yearPage)
+	if meetings > 7 || !slices.Equal(withoutNotice, []string{recoveryEvent.name}) || !strings.Contains(repo.ReadFile(t, resultsPage), result) {
+		t.Errorf("want 7 meetings at most, only the recovery without notice, and these numbers in %s", resultsPage)
 	}
 }
 
@@ -350,102 +350,102 @@ const releaseWithoutHolds = "7247d04805bf203b3cdcbf6a9489672d4be8549c"
 func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	y := newYearWorld(t, buildYearRelease(t))
-	early, afterRotation, afterRecovery := y.addTenant("early", true), y.addTenant("rotated", true), y.addTenant("recovered", true)
-	y.openUsers(early, userKinds)
-	y.rotate(false)
+	env := newLifecycleEnv(t, buildEarlierRelease(t))
+	early, afterRotation, afterRecovery := env.addTenant("early", true), env.addTenant("rotated", true), env.addTenant("recovered", true)
+	env.createWorkloads(early, workloadKinds)
+	env.rotateKeys(false)
 	// In the earlier release, a rotation locks function hosts out of their existing projects, so skip these hosts. The one with files can still
 	// accept a new project.
 	write := func(label string) {
-		y.each(func(c *column) error {
-			if _, isHost := c.keyUser.(*hostUser); isHost && c.tenant == early {
+		env.forEachWorkload(func(w *workload) error {
+			if _, isHost := w.workloadDriver.(*hostDriver); isHost && w.tenant == early {
 				return nil
 			}
-			return c.add(label)
+			return w.addEntry(label)
 		})
 	}
 	write("after the rotation")
-	late := early.users[slices.IndexFunc(early.users, func(c *column) bool { return c.kind.id == "host" })].secondProject()
-	y.openUsers(afterRotation, userKinds)
-	y.recoverCluster(false)
+	late := early.workloads[slices.IndexFunc(early.workloads, func(w *workload) bool { return w.kind.id == "host" })].secondProject()
+	env.createWorkloads(afterRotation, workloadKinds)
+	env.recoverCluster(false)
 	write("after the recovery")
-	y.check(late.add("after the recovery"))
-	y.openUsers(afterRecovery, userKinds)
+	env.requireNoError(late.addEntry("after the recovery"))
+	env.createWorkloads(afterRecovery, workloadKinds)
 	written := len(late.entries)
-	for _, c := range y.users() {
-		written += len(c.entries)
+	for _, w := range env.allWorkloads() {
+		written += len(w.entries)
 	}
 
 	// Update the nodes and the workloads to the current code.
-	y.release = ""
-	y.restartNodes(false)
-	y.check(keepTrying(func() error {
+	env.release = ""
+	env.restartNodes(false)
+	env.requireNoError(keepTrying(func() error {
 		// The cluster's level, not a member's.
-		if status := y.must("cluster", "status"); !regexp.MustCompile(fmt.Sprintf(`root generation \d+, feature level %d\b`, state.KnownLevel())).MatchString(status) {
+		if status := env.mustRunClaviger("cluster", "status"); !regexp.MustCompile(fmt.Sprintf(`root generation \d+, feature level %d\b`, state.KnownLevel())).MatchString(status) {
 			return fmt.Errorf("the feature level has not risen: %s", status)
 		}
 		return nil
 	}))
-	y.newKernel(false)
-	y.each(func(c *column) error {
-		if p, ok := c.keyUser.(interface{ adopt(string) error }); ok && c.tenant != afterRecovery {
-			if err := p.adopt(map[*tenant]string{early: "1.1", afterRotation: "1.2"}[c.tenant]); err != nil {
+	env.updateKernel(false)
+	env.forEachWorkload(func(w *workload) error {
+		if p, ok := w.workloadDriver.(interface{ migrateOldKeys(string) error }); ok && w.tenant != afterRecovery {
+			if err := p.migrateOldKeys(map[*tenant]string{early: "1.1", afterRotation: "1.2"}[w.tenant]); err != nil {
 				return err
 			}
 		}
-		return c.verify()
+		return w.verifyEntries()
 	})
-	y.check(late.verify())
-	t.Logf("%d users have opened the %d entries of %.7s", len(y.users()), written, releaseWithoutHolds)
-	y.each(func(c *column) error { return c.add("after the update") })
+	env.requireNoError(late.verifyEntries())
+	t.Logf("%d users have opened the %d entries of %.7s", len(env.allWorkloads()), written, releaseWithoutHolds)
+	env.forEachWorkload(func(w *workload) error { return w.addEntry("after the update") })
 
-	y.openUsers(afterRecovery, policyKinds) // this policy was created before secrets existed
+	env.createWorkloads(afterRecovery, policyKinds) // this policy was created before secrets existed
 
-	y.rotate(false)
-	for _, n := range y.tenants {
+	env.rotateKeys(false)
+	for _, n := range env.tenants {
 		const earlier = "build:" + api.EarlierBuilds // all workloads are updated, so the approvers can declare this holder gone
-		if out, done := y.tryRetirement(n, n.counter-1); done || !strings.Contains(out, earlier) {
+		if out, done := env.tryRetirement(n, n.counter-1); done || !strings.Contains(out, earlier) {
 			t.Fatalf("want 'key retire' to refuse because of the earlier release's workloads, got:\n%s", out)
 		}
-		y.retireUpTo(n, n.counter-1, false, "--gone", earlier)
+		env.retireUpTo(n, n.counter-1, false, "--gone", earlier)
 	}
-	y.each(func(c *column) error {
-		return errors.Join(c.restart(syscall.SIGTERM), c.add("after the retirement"), c.verify())
+	env.forEachWorkload(func(w *workload) error {
+		return errors.Join(w.restartWith(syscall.SIGTERM), w.addEntry("after the retirement"), w.verifyEntries())
 	})
-	y.check(late.verify())
+	env.requireNoError(late.verifyEntries())
 }
 
 // secondProject restarts a function host, and deploys another project there.
-func (c *column) secondProject() *column {
-	c.y.check(c.restart(syscall.SIGTERM))
-	h := &hostUser{storeUser: *c.stores(), project: c.id + "-late"}
-	second := &column{keyUser: h, y: c.y, tenant: c.tenant, id: h.project}
-	c.y.check(h.deploy())
-	c.y.check(second.add("first"))
+func (w *workload) secondProject() *workload {
+	w.env.requireNoError(w.restartWith(syscall.SIGTERM))
+	h := &hostDriver{storeDriver: *w.asStore(), project: w.id + "-late"}
+	second := &workload{workloadDriver: h, env: w.env, tenant: w.tenant, id: h.project}
+	w.env.requireNoError(h.deployDiary())
+	w.env.requireNoError(second.addEntry("first"))
 	return second
 }
 
-// adopt migrates a program to which the earlier release gave a new key at each rotation and recovery. Its key name now yields the newest
+// migrateOldKeys migrates a program to which the earlier release gave a new key at each rotation and recovery. Its key name now yields the newest
 // version, which cannot decrypt the first entry. The function checks both remedies of docs/reference/guest.md: keep= gives the first key,
 // and version=all gives every key.
-func (p *programUser) adopt(first string) error {
-	if _, err := p.read(); !errors.Is(err, errOtherKey) {
+func (p *programDriver) migrateOldKeys(first string) error {
+	if _, err := p.readEntries(); !errors.Is(err, errOtherKey) {
 		return fmt.Errorf("the newest key on the first entry: %v", err)
 	}
-	key, err := p.run("format=hex,keep="+first, "cat k")
+	key, err := p.runWithKey("format=hex,keep="+first, "cat k")
 	if err != nil {
 		return err
 	}
-	if texts, _ := p.readWith(key); len(texts) != 1 || texts[0] != p.c.entries[0] { // the second entry has the next key
+	if texts, _ := p.readWith(key); len(texts) != 1 || texts[0] != p.workload.entries[0] { // the second entry has the next key
 		return fmt.Errorf("keep=%s opens %q", first, texts)
 	}
-	return p.reencrypt(false)
+	return p.reencryptData(false)
 }
 
-// buildYearRelease builds the earlier release's programs, and testdata/diary against that release's packages. It returns the suffix of
+// buildEarlierRelease builds the earlier release's programs, and testdata/diary against that release's packages. It returns the suffix of
 // their names.
-func buildYearRelease(t *testing.T) string {
-	needYearPrograms(t)
+func buildEarlierRelease(t *testing.T) string {
+	needPrograms(t)
 	source, suffix := repo.ExtractRelease(t, releaseWithoutHolds), "-"+releaseWithoutHolds[:7]
 	dir := filepath.Join(source, "cmd/diary")
 	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "main.go"), []byte(texttest.ReadFile(t, "testdata/diary/main.go")), 0o600)); err != nil {

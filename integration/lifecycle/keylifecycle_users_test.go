@@ -22,41 +22,41 @@ import (
 
 // This file lists the kinds of workload in the key lifecycle tests, and checks that the list is complete. doc.go defines the terms.
 
-// keyUser operates one kind of workload, which stores numbered entries under keys from the cluster. The methods of different workloads run
+// workloadDriver operates one kind of workload, which stores numbered entries under keys from the cluster. The methods of different workloads run
 // concurrently.
-type keyUser interface {
-	// create sets the workload up, and starts it for the first time.
-	create() error
-	start() error
-	stop(with syscall.Signal)
-	write(number int, text string) error
-	read() ([]string, error)
-	backup(file string) error
-	// restore starts a stopped workload from a backup. With interrupt, it kills the daemon once during the restore.
-	restore(file string, interrupt bool) error
-	// holder returns the text by which a refusal of 'key retire' names this workload, if its admin must re-encrypt the data.
-	holder() string
-	// reencrypt re-encrypts the data with the newest key version, as that admin would.
-	reencrypt(interrupt bool) error
+type workloadDriver interface {
+	// setUp sets the workload up, and starts it for the first time.
+	setUp() error
+	startWorkload() error
+	stopWith(with syscall.Signal)
+	writeEntry(number int, text string) error
+	readEntries() ([]string, error)
+	createBackup(file string) error
+	// restoreBackup starts a stopped workload from a backup. With interrupt, it kills the daemon once during the restore.
+	restoreBackup(file string, interrupt bool) error
+	// holderName returns the text by which a refusal of 'key retire' names this workload, if its admin must re-encrypt the data.
+	holderName() string
+	// reencryptData re-encrypts the data with the newest key version, as that admin would.
+	reencryptData(interrupt bool) error
 }
 
-// userKind is a kind of workload, and a column of the tables in keylifecycle.md.
-type userKind struct {
+// workloadKind is a kind of workload, and a column of the tables in keylifecycle.md.
+type workloadKind struct {
 	title, id string
 	source    string // the package or file of the product that gets the keys
-	make      func(*column) keyUser
+	make      func(*workload) workloadDriver
 }
 
-// userKinds work with and without a policy. Tests rely on the first four being those with stores.
-var userKinds = []userKind{
-	{"app, files", "app", "enclave/app", func(c *column) keyUser { return newAppUser(c, false) }},
-	{"app, PostgreSQL", "app-db", "enclave/app", func(c *column) keyUser { return newAppUser(c, true) }},
-	{"functions, files", "host", "enclave/functions", func(c *column) keyUser { return newHostUser(c, false) }},
-	{"functions, PostgreSQL", "host-db", "enclave/functions", func(c *column) keyUser { return newHostUser(c, true) }},
-	{"disk", "disk", "cmd/internal/guest.DiskCommand", func(c *column) keyUser { return diskUser{guestUser{c}} }},
-	{"`run`", "run", "cmd/internal/guest.RunCommand", func(c *column) keyUser { return newRunUser(c) }},
-	{"`credentials`", "credentials", "cmd/internal/guest.CredentialsCommand", newCredentialsUser},
-	{"public key", "inbox", "cmd/claviger/internal/key", func(c *column) keyUser { return inboxUser{guestUser{c}} }},
+// workloadKinds work with and without a policy. Tests rely on the first four being those with stores.
+var workloadKinds = []workloadKind{
+	{"app, files", "app", "enclave/app", func(w *workload) workloadDriver { return newAppDriver(w, false) }},
+	{"app, PostgreSQL", "app-db", "enclave/app", func(w *workload) workloadDriver { return newAppDriver(w, true) }},
+	{"functions, files", "host", "enclave/functions", func(w *workload) workloadDriver { return newHostDriver(w, false) }},
+	{"functions, PostgreSQL", "host-db", "enclave/functions", func(w *workload) workloadDriver { return newHostDriver(w, true) }},
+	{"disk", "disk", "cmd/internal/guest.DiskCommand", func(w *workload) workloadDriver { return diskDriver{guestDriver{w}} }},
+	{"`run`", "run", "cmd/internal/guest.RunCommand", func(w *workload) workloadDriver { return newRunDriver(w) }},
+	{"`credentials`", "credentials", "cmd/internal/guest.CredentialsCommand", newCredentialsDriver},
+	{"public key", "inbox", "cmd/claviger/internal/key", func(w *workload) workloadDriver { return inboxDriver{guestDriver{w}} }},
 }
 
 // withoutColumn lists the other code that handles keys, each with the reason why it needs no column in the tables.
@@ -92,12 +92,12 @@ var withoutColumn = map[string]string{
 	"kds/client":                                       "the other users get their keys through it",
 }
 
-// column is one running workload: its driver, and the entries that it must have.
-type column struct {
-	keyUser
-	y       *yearWorld
+// workload is one running workload: its driver, and the entries that it must have.
+type workload struct {
+	workloadDriver
+	env     *lifecycleEnv
 	tenant  *tenant
-	kind    userKind
+	kind    workloadKind
 	id      string
 	machine string
 	entries []string
@@ -109,72 +109,72 @@ type savedCopy struct {
 	entries []string
 }
 
-func (c *column) command(args ...string) (string, error) {
-	return c.y.command(c, args...)
+func (w *workload) runClaviger(args ...string) (string, error) {
+	return w.env.runClaviger(w, args...)
 }
 
-// binding returns the constraint of the workload's keys: its policy, or otherwise its exact image.
-func (c *column) binding(kind enclave.Kind, image string) string {
-	return cmp.Or(c.tenant.policy, c.y.build(kind, image, c.y.version))
+// keyConstraint returns the constraint of the workload's keys: its policy, or otherwise its exact image.
+func (w *workload) keyConstraint(kind enclave.Kind, image string) string {
+	return cmp.Or(w.tenant.policy, w.env.imageConstraint(kind, image, w.env.version))
 }
 
-// stores returns nil for a workload in a guest.
-func (c *column) stores() *storeUser {
-	if s, ok := c.keyUser.(interface{ stores() *storeUser }); ok {
-		return s.stores()
+// asStore returns nil for a workload in a guest.
+func (w *workload) asStore() *storeDriver {
+	if s, ok := w.workloadDriver.(interface{ asStore() *storeDriver }); ok {
+		return s.asStore()
 	}
 	return nil
 }
 
-// request repeats a request until it works, and logs the first failure.
-func (c *column) request(try func() error) error {
+// retryRequest repeats a request until it works, and logs the first failure.
+func (w *workload) retryRequest(try func() error) error {
 	first := try()
 	if first == nil {
 		return nil
 	}
-	c.y.T.Logf("%s tries again: %v", c.id, first)
+	w.env.T.Logf("%s tries again: %v", w.id, first)
 	return keepTrying(try)
 }
 
-// add writes one more entry.
-func (c *column) add(label string) error {
-	text := c.y.unique(strings.ReplaceAll(label, " ", "-") + "-")
-	err := c.request(func() error { return c.write(len(c.entries), text) })
+// addEntry writes one more entry.
+func (w *workload) addEntry(label string) error {
+	text := w.env.uniqueName(strings.ReplaceAll(label, " ", "-") + "-")
+	err := w.retryRequest(func() error { return w.writeEntry(len(w.entries), text) })
 	if err == nil {
-		c.entries = append(slices.Clip(c.entries), text)
+		w.entries = append(slices.Clip(w.entries), text)
 	}
 	return err
 }
 
-// verify returns an error unless the workload reads back exactly the entries that were written.
-func (c *column) verify() error {
+// verifyEntries returns an error unless the workload reads back exactly the entries that were written.
+func (w *workload) verifyEntries() error {
 	var texts []string
-	err := c.request(func() (err error) {
-		texts, err = c.read()
+	err := w.retryRequest(func() (err error) {
+		texts, err = w.readEntries()
 		return err
 	})
-	if err == nil && !slices.Equal(texts, c.entries) {
-		return fmt.Errorf("it has %q, want %q", texts, c.entries)
+	if err == nil && !slices.Equal(texts, w.entries) {
+		return fmt.Errorf("it has %q, want %q", texts, w.entries)
 	}
 	return err
 }
 
-func (c *column) restart(with syscall.Signal) error {
-	c.stop(with)
-	return c.start()
+func (w *workload) restartWith(with syscall.Signal) error {
+	w.stopWith(with)
+	return w.startWorkload()
 }
 
-func (c *column) save() error {
-	c.saved = savedCopy{c.y.unique("backup-"), c.entries}
-	return c.backup(c.saved.file)
+func (w *workload) saveBackup() error {
+	w.saved = savedCopy{w.env.uniqueName("backup-"), w.entries}
+	return w.createBackup(w.saved.file)
 }
 
 // TestKeyLifecycleCoversEveryWorkload fails for new code that gets keys from a cluster, until that code has a column in keylifecycle.md or
 // a stated reason for having none.
 func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	t.Parallel()
-	found, known := usersOfKeys(t), maps.Clone(withoutColumn)
-	for _, kind := range slices.Concat(userKinds, policyKinds) {
+	found, known := findKeyConsumers(t), maps.Clone(withoutColumn)
+	for _, kind := range slices.Concat(workloadKinds, policyKinds) {
 		known[kind.source] = kind.title
 	}
 	for _, name := range found {
@@ -189,9 +189,9 @@ func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	}
 }
 
-// usersOfKeys lists the packages that import workloadkeys or seal, or that mention api.KeyRequest. For cmd/internal/guest, it lists each
+// findKeyConsumers lists the packages that import workloadkeys or seal, or that mention api.KeyRequest. For cmd/internal/guest, it lists each
 // command instead.
-func usersOfKeys(t *testing.T) []string {
+func findKeyConsumers(t *testing.T) []string {
 	const guests = "cmd/internal/guest"
 	sources, err := repo.ReadPackages(harness.Checkout())
 	if err != nil {

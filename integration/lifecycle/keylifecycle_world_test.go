@@ -25,9 +25,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// yearWorld is the fixture of the key lifecycle tests: a simulated cloud with three key nodes, a database and workloads. It records which
+// lifecycleEnv is the fixture of the key lifecycle tests: a simulated cloud with three key nodes, a database and workloads. It records which
 // role runs each command. doc.go defines the terms.
-type yearWorld struct {
+type lifecycleEnv struct {
 	*testcluster.Cluster
 	server   *postgrestest.Server
 	release  string       // suffix of an earlier release's programs; empty for the current sources
@@ -47,74 +47,74 @@ type yearWorld struct {
 
 	signing sync.Mutex // approvers sign one statement at a time
 
-	mu     sync.Mutex
-	serial int
-	acts   []act
+	mu      sync.Mutex
+	serial  int
+	actions []manualAction
 }
 
 // nodeSlot says where a node runs.
 type nodeSlot struct{ peer, api, admin, machine, data string }
 
-var yearSlots = []string{"a", "b", "c"}
+var nodeSlots = []string{"a", "b", "c"}
 
 // tenant is a group of workloads that share one policy, or have none.
 type tenant struct {
 	name            string
 	policy          string // POLICY:<id>; empty: keys belong to the images
-	users           []*column
+	workloads       []*workload
 	counter, oldest int // the newest and the oldest live version of the policy's keys
 }
 
 func (n *tenant) policyName() string { return "acme/" + n.name }
 
-// newYearWorld bootstraps a cluster in TDX guests. release is the suffix of an earlier release's programs. If it is empty, the cluster runs
+// newLifecycleEnv bootstraps a cluster in TDX guests. release is the suffix of an earlier release's programs. If it is empty, the cluster runs
 // the current sources, and gets a join key.
-func newYearWorld(t *testing.T, release string) *yearWorld {
+func newLifecycleEnv(t *testing.T, release string) *lifecycleEnv {
 	t.Helper()
-	return newYearWorldOn(t, release, enclave.TDX)
+	return newLifecycleEnvOn(t, release, enclave.TDX)
 }
 
-// newYearWorldOn puts all nodes and workloads into VMs of one kind: TDX or NitroTPM.
-func newYearWorldOn(t *testing.T, release string, vm enclave.Kind) *yearWorld {
+// newLifecycleEnvOn puts all nodes and workloads into VMs of one kind: TDX or NitroTPM.
+func newLifecycleEnvOn(t *testing.T, release string, vm enclave.Kind) *lifecycleEnv {
 	t.Helper()
-	needYearPrograms(t)
-	y := &yearWorld{
+	needPrograms(t)
+	env := &lifecycleEnv{
 		Cluster: testcluster.NewEmpty(t), server: postgrestest.Start(t, "max_connections=200"),
 		release: release, kind: vm, vm: vm, version: 1, nodeVersion: 1, generation: 1, slots: map[string]*nodeSlot{},
 	}
-	y.Env = append(os.Environ(), "CLAVIGER_SIM=world.json", "PATH="+y.wrapCryptsetup()+":"+os.Getenv("PATH"))
+	env.Env = append(os.Environ(), "CLAVIGER_SIM=world.json", "PATH="+env.wrapCryptsetup()+":"+os.Getenv("PATH"))
 	create := []string{"sim", "init", ".", "--port", fmt.Sprint(testcluster.ReservePorts(t))}
-	if y.onAWS() {
+	if env.onAWS() {
 		create = append(create, "--aws")
 	}
-	y.must(create...)
-	for _, slot := range yearSlots {
-		file := filepath.Join(y.Dir, slot+".yaml")
-		y.slots[slot] = &nodeSlot{
+	env.mustRunClaviger(create...)
+	for _, slot := range nodeSlots {
+		file := filepath.Join(env.Dir, slot+".yaml")
+		env.slots[slot] = &nodeSlot{
 			peer: texttest.ReadSetting(t, file, "peer: "), api: texttest.ReadSetting(t, file, "api: "), admin: texttest.ReadSetting(t, file, "admin: "),
 			machine: "kds-" + slot, data: "data/" + slot,
 		}
 	}
-	y.EditConfig("a", "open_slots: 9", "open_slots: 2")
-	y.Nodes["a"] = y.StartDaemon("msg=ready", "clavigerd-sim"+release, "--genesis", "a.yaml")
+	env.EditConfig("a", "open_slots: 9", "open_slots: 2")
+	env.Nodes["a"] = env.StartDaemon("msg=ready", "clavigerd-sim"+release, "--genesis", "a.yaml")
 	if release == "" {
-		y.joinKey = y.field("public_key", "cluster", "operator-key", "--out", "join.key")
-		y.must("cluster", "moves", "--by", y.joinKey, "--allow", "100", "--key", "operator.key")
+		env.joinKey = env.queryJSONField("public_key", "cluster", "operator-key", "--out", "join.key")
+		env.mustRunClaviger("cluster", "moves", "--by", env.joinKey, "--allow", "100", "--key", "operator.key")
 	} else {
-		y.kind = enclave.SGX // the simulator of 0.7.0 has apps and function hosts in no other kind
+		env.kind = enclave.SGX // the simulator of 0.7.0 has apps and function hosts in no other kind
 	}
-	y.bootNode("b")
-	y.bootNode("c")
-	y.must("sim", "quote", "--machine", "laptop", "--image", "any", "--out", "any.bin", "--root-out", "root.pem")
+	env.bootNode("b")
+	env.bootNode("c")
+	env.mustRunClaviger("sim", "quote", "--machine", "laptop", "--image", "any", "--out", "any.bin", "--root-out", "root.pem")
 	for _, key := range []string{"approver", "writer"} {
-		_, err := y.program(nil, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-		y.check(err)
+		_, err := env.runProgram(nil, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+		env.requireNoError(err)
 	}
-	y.must("cluster", "team", "acme", "--member", "approver.pub", "--policies", "3", "--key", "operator.key")
-	return y
+	env.mustRunClaviger("cluster", "team", "acme", "--member", "approver.pub", "--policies", "3", "--key", "operator.key")
+	return env
 }
 
-func (y *yearWorld) onAWS() bool { return y.vm == enclave.NitroTPM }
+func (env *lifecycleEnv) onAWS() bool { return env.vm == enclave.NitroTPM }
 
 // buildDiary makes the app in testdata/diary available as the command "diary".
 func buildDiary(t testing.TB) {
@@ -122,7 +122,7 @@ func buildDiary(t testing.TB) {
 	harness.Program{Package: "./integration/lifecycle/testdata/diary"}.Install(t, "diary")
 }
 
-func needYearPrograms(t *testing.T) {
+func needPrograms(t *testing.T) {
 	t.Helper()
 	for _, name := range []string{"cryptsetup", "ssh-keygen"} {
 		if _, err := exec.LookPath(name); err != nil {
@@ -133,41 +133,41 @@ func needYearPrograms(t *testing.T) {
 	buildDiary(t)
 }
 
-func (y *yearWorld) check(err error) {
-	y.T.Helper()
+func (env *lifecycleEnv) requireNoError(err error) {
+	env.T.Helper()
 	if err != nil {
-		y.T.Fatal(err)
+		env.T.Fatal(err)
 	}
 }
 
-// unique returns the prefix with a new serial number.
-func (y *yearWorld) unique(prefix string) string {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.serial++
-	return fmt.Sprint(prefix, y.serial)
+// uniqueName returns the prefix with a new serial number.
+func (env *lifecycleEnv) uniqueName(prefix string) string {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.serial++
+	return fmt.Sprint(prefix, env.serial)
 }
 
-func (y *yearWorld) path(name string) string { return filepath.Join(y.Dir, name) }
+func (env *lifecycleEnv) filePath(name string) string { return filepath.Join(env.Dir, name) }
 
-// program runs a program on behalf of one workload, or of all if that is nil, and records it if it is a manual action. It returns the
+// runProgram runs a program on behalf of one workload, or of all if that is nil, and records it if it is a manual action. It returns the
 // standard output. An error includes all output.
-func (y *yearWorld) program(user *column, name string, args ...string) (string, error) {
+func (env *lifecycleEnv) runProgram(owner *workload, name string, args ...string) (string, error) {
 	role := roleOf(args)
 	if role == approvers {
-		y.signing.Lock()
-		defer y.signing.Unlock()
+		env.signing.Lock()
+		defer env.signing.Unlock()
 	}
-	down := role == operators && slices.ContainsFunc(yearSlots, func(slot string) bool { return y.Nodes[slot] == nil || !y.Nodes[slot].Lives() })
-	cmd := exec.CommandContext(y.T.Context(), name, args...)
+	down := role == operators && slices.ContainsFunc(nodeSlots, func(slot string) bool { return env.Nodes[slot] == nil || !env.Nodes[slot].Lives() })
+	cmd := exec.CommandContext(env.T.Context(), name, args...)
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = &out, &errs, y.Dir, y.Env
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = &out, &errs, env.Dir, env.Env
 	err := cmd.Run()
-	y.wantNoMarker(fmt.Sprint("the standard error of ", args), errs.String())
-	if role != "" && (role != admin || user != nil) { // also after an error: the command may have had its effect
-		y.mu.Lock()
-		y.acts = append(y.acts, act{role: role, user: user, statement: slices.Contains(args, "operator.key"), duringOutage: down})
-		y.mu.Unlock()
+	env.wantNoMarker(fmt.Sprint("the standard error of ", args), errs.String())
+	if role != "" && (role != admin || owner != nil) { // also after an error: the command may have had its effect
+		env.mu.Lock()
+		env.actions = append(env.actions, manualAction{role: role, workload: owner, statement: slices.Contains(args, "operator.key"), duringOutage: down})
+		env.mu.Unlock()
 	}
 	if err != nil {
 		return "", fmt.Errorf("%s %s: %w\n%s%s", filepath.Base(name), strings.Join(args, " "), err, &out, &errs)
@@ -175,53 +175,53 @@ func (y *yearWorld) program(user *column, name string, args ...string) (string, 
 	return out.String(), nil
 }
 
-// command runs claviger.
-func (y *yearWorld) command(user *column, args ...string) (string, error) {
-	return y.program(user, harness.Command(y.T, "claviger"+y.release), args...)
+// runClaviger runs claviger.
+func (env *lifecycleEnv) runClaviger(owner *workload, args ...string) (string, error) {
+	return env.runProgram(owner, harness.Command(env.T, "claviger"+env.release), args...)
 }
 
-func (y *yearWorld) must(args ...string) string {
-	y.T.Helper()
-	out, err := y.command(nil, args...)
-	y.check(err)
+func (env *lifecycleEnv) mustRunClaviger(args ...string) string {
+	env.T.Helper()
+	out, err := env.runClaviger(nil, args...)
+	env.requireNoError(err)
 	return out
 }
 
-// field runs claviger with --json, and returns one string field of the output.
-func (y *yearWorld) field(name string, args ...string) string {
-	y.T.Helper()
-	out := y.must(append(args, "--json")...)
+// queryJSONField runs claviger with --json, and returns one string field of the output.
+func (env *lifecycleEnv) queryJSONField(name string, args ...string) string {
+	env.T.Helper()
+	out := env.mustRunClaviger(append(args, "--json")...)
 	_, rest, found := strings.Cut(out, `"`+name+`":"`)
 	if !found {
-		y.T.Fatalf("no %s in %s", name, out)
+		env.T.Fatalf("no %s in %s", name, out)
 	}
 	value, _, _ := strings.Cut(rest, `"`)
 	return value
 }
 
-// takeActs returns the manual actions since the previous call.
-func (y *yearWorld) takeActs() (acts []act) {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	acts, y.acts = y.acts, nil
+// takeActions returns the manual actions since the previous call.
+func (env *lifecycleEnv) takeActions() (acts []manualAction) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	acts, env.actions = env.actions, nil
 	return acts
 }
 
-// daemon starts a program, and waits until its log has one of the texts.
-func (y *yearWorld) daemon(env []string, until []string, name string, args ...string) (*processtest.Process, error) {
-	p := &processtest.Process{Cmd: exec.Command(harness.Command(y.T, name+y.release), args...)}
-	p.Cmd.Dir, p.Cmd.Env, p.Cmd.Stdout = y.Dir, slices.Concat(y.Env, env), io.Discard
+// launchDaemon starts a program, and waits until its log has one of the texts.
+func (env *lifecycleEnv) launchDaemon(variables []string, until []string, name string, args ...string) (*processtest.Process, error) {
+	p := &processtest.Process{Cmd: exec.Command(harness.Command(env.T, name+env.release), args...)}
+	p.Cmd.Dir, p.Cmd.Env, p.Cmd.Stdout = env.Dir, slices.Concat(env.Env, variables), io.Discard
 	if err := p.Start(); err != nil {
 		return nil, err
 	}
-	y.T.Cleanup(func() {
+	env.T.Cleanup(func() {
 		lived := p.Lives()
 		if p.Says(secretMarker) {
-			y.T.Errorf("the log of %s %q has the value of a secret", name, args)
+			env.T.Errorf("the log of %s %q has the value of a secret", name, args)
 		}
 		p.Kill()
-		if lived && y.T.Failed() {
-			y.T.Logf("log of %s %q %q:\n%s", name, args, env, p.Tail())
+		if lived && env.T.Failed() {
+			env.T.Logf("log of %s %q %q:\n%s", name, args, variables, p.Tail())
 		}
 	})
 	return p, p.Await(harness.Timeout, until...)
@@ -237,62 +237,62 @@ func keepTrying(try func() error) (err error) {
 }
 
 // launchNode starts a node with an empty disk, on the machine of its slot.
-func (y *yearWorld) launchNode(slot, more string, until []string, flags ...string) {
-	y.T.Helper()
-	at := y.slots[slot]
-	at.data = y.unique("data/node-")
+func (env *lifecycleEnv) launchNode(slot, more string, until []string, flags ...string) {
+	env.T.Helper()
+	at := env.slots[slot]
+	at.data = env.uniqueName("data/node-")
 	var join []string
-	for _, other := range yearSlots {
+	for _, other := range nodeSlots {
 		if other != slot {
-			join = append(join, y.slots[other].peer)
+			join = append(join, env.slots[other].peer)
 		}
 	}
-	if y.joinKey != "" {
+	if env.joinKey != "" {
 		more += "\njoin_key: join.key"
 	}
 	kind := ""
-	if y.onAWS() {
-		kind = ", kind: " + string(y.vm)
+	if env.onAWS() {
+		kind = ", kind: " + string(env.vm)
 	}
-	y.WriteFile(slot+".yaml", fmt.Sprintf("slot: %s\nlisten:\n  peer: %s\n  api: %s\n  admin: %s\ndata: %s\ncluster: cluster.json\njoin: [%s]\n"+
+	env.WriteFile(slot+".yaml", fmt.Sprintf("slot: %s\nlisten:\n  peer: %s\n  api: %s\n  admin: %s\ndata: %s\ncluster: cluster.json\njoin: [%s]\n"+
 		"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, image: '%d'%s}\n%s\n",
-		slot, at.peer, at.api, at.admin, at.data, strings.Join(join, ", "), at.machine, y.nodeVersion, kind, more))
-	p, err := y.daemon(nil, until, "clavigerd-sim", append(flags, slot+".yaml")...)
-	y.check(err)
-	y.Nodes[slot] = p
+		slot, at.peer, at.api, at.admin, at.data, strings.Join(join, ", "), at.machine, env.nodeVersion, kind, more))
+	p, err := env.launchDaemon(nil, until, "clavigerd-sim", append(flags, slot+".yaml")...)
+	env.requireNoError(err)
+	env.Nodes[slot] = p
 }
 
-func (y *yearWorld) bootNode(slot string) {
-	y.T.Helper()
-	y.launchNode(slot, "", []string{"msg=ready"})
+func (env *lifecycleEnv) bootNode(slot string) {
+	env.T.Helper()
+	env.launchNode(slot, "", []string{"msg=ready"})
 }
 
-// addTenant adds a tenant, and optionally creates its policy. openUsers adds its workloads.
-func (y *yearWorld) addTenant(name string, withPolicy bool) *tenant {
-	y.T.Helper()
+// addTenant adds a tenant, and optionally creates its policy. createWorkloads adds its workloads.
+func (env *lifecycleEnv) addTenant(name string, withPolicy bool) *tenant {
+	env.T.Helper()
 	n := &tenant{name: name, counter: 1, oldest: 1}
-	y.tenants = append(y.tenants, n)
+	env.tenants = append(env.tenants, n)
 	if withPolicy {
-		y.allow(n, y.version)
-		n.policy = strings.TrimSpace(y.must("policy", "show", n.policyName(), "--constraint"))
+		env.allowVersions(n, env.version)
+		n.policy = strings.TrimSpace(env.mustRunClaviger("policy", "show", n.policyName(), "--constraint"))
 	}
 	return n
 }
 
-// openUsers starts workloads for the first time. Each writes an entry and reads it.
-func (y *yearWorld) openUsers(n *tenant, kinds []userKind) {
-	y.T.Helper()
-	before := len(n.users)
+// createWorkloads starts workloads for the first time. Each writes an entry and reads it.
+func (env *lifecycleEnv) createWorkloads(n *tenant, kinds []workloadKind) {
+	env.T.Helper()
+	before := len(n.workloads)
 	for _, kind := range kinds {
-		c := &column{y: y, tenant: n, kind: kind, id: n.name + "-" + kind.id, machine: y.unique("vm-")}
-		c.keyUser = kind.make(c)
-		n.users = append(n.users, c)
+		w := &workload{env: env, tenant: n, kind: kind, id: n.name + "-" + kind.id, machine: env.uniqueName("vm-")}
+		w.workloadDriver = kind.make(w)
+		n.workloads = append(n.workloads, w)
 	}
-	y.check(inParallel(n.users[before:], func(c *column) error {
-		if err := c.create(); err != nil {
+	env.requireNoError(inParallel(n.workloads[before:], func(w *workload) error {
+		if err := w.setUp(); err != nil {
 			return err
 		}
-		return errors.Join(c.add("first"), c.verify())
+		return errors.Join(w.addEntry("first"), w.verifyEntries())
 	}))
 }
 
@@ -303,55 +303,55 @@ const (
 	guestImage = "guest"
 )
 
-// build returns the constraint of an image on the current firmware.
-func (y *yearWorld) build(kind enclave.Kind, name string, version int) string {
-	return sim.Image{Kind: kind, Name: name, Version: fmt.Sprint(version), Firmware: y.firmware}.Constraint()
+// imageConstraint returns the constraint of an image on the current firmware.
+func (env *lifecycleEnv) imageConstraint(kind enclave.Kind, name string, version int) string {
+	return sim.Image{Kind: kind, Name: name, Version: fmt.Sprint(version), Firmware: env.firmware}.Constraint()
 }
 
-// allow sets the tenant's policy to allow exactly these versions of the workloads' images.
-func (y *yearWorld) allow(n *tenant, versions ...int) {
-	y.T.Helper()
+// allowVersions sets the tenant's policy to allow exactly these versions of the workloads' images.
+func (env *lifecycleEnv) allowVersions(n *tenant, versions ...int) {
+	env.T.Helper()
 	args := []string{"policy", "new", n.policyName(), "--approver", "approver.pub"}
-	if y.release == "" {
+	if env.release == "" {
 		args = append(args, "--writer", "writer.pub")
 	}
 	for _, version := range versions {
 		for _, build := range []string{
-			y.build(y.kind, appName(false), version), y.build(y.kind, appName(true), version),
-			y.build(y.kind, hostImage, version), y.build(y.vm, guestImage, version),
+			env.imageConstraint(env.kind, appName(false), version), env.imageConstraint(env.kind, appName(true), version),
+			env.imageConstraint(env.kind, hostImage, version), env.imageConstraint(env.vm, guestImage, version),
 		} {
 			args = append(args, "--allow", strings.TrimSuffix(build, " SEC:STALE"))
 		}
 	}
-	y.WriteFile("policy.yaml", y.must(args...))
-	y.must("policy", "propose", "policy.yaml", "--key", "approver")
+	env.WriteFile("policy.yaml", env.mustRunClaviger(args...))
+	env.mustRunClaviger("policy", "propose", "policy.yaml", "--key", "approver")
 }
 
-func (y *yearWorld) users() (all []*column) {
-	for _, n := range y.tenants {
-		all = append(all, n.users...)
+func (env *lifecycleEnv) allWorkloads() (all []*workload) {
+	for _, n := range env.tenants {
+		all = append(all, n.workloads...)
 	}
 	return all
 }
 
-// governed returns the tenants that have a policy.
-func (y *yearWorld) governed() []*tenant {
-	return slices.DeleteFunc(slices.Clone(y.tenants), func(n *tenant) bool { return n.policy == "" })
+// tenantsWithPolicy returns the tenants that have a policy.
+func (env *lifecycleEnv) tenantsWithPolicy() []*tenant {
+	return slices.DeleteFunc(slices.Clone(env.tenants), func(n *tenant) bool { return n.policy == "" })
 }
 
-// each calls do for all workloads in parallel, and ends the test if any call fails.
-func (y *yearWorld) each(do func(*column) error) {
-	y.T.Helper()
-	y.check(inParallel(y.users(), do))
+// forEachWorkload calls do for all workloads in parallel, and ends the test if any call fails.
+func (env *lifecycleEnv) forEachWorkload(do func(*workload) error) {
+	env.T.Helper()
+	env.requireNoError(inParallel(env.allWorkloads(), do))
 }
 
-func inParallel(users []*column, do func(*column) error) error {
-	errs := make([]error, len(users))
+func inParallel(workloads []*workload, do func(*workload) error) error {
+	errs := make([]error, len(workloads))
 	var all sync.WaitGroup
-	for i, c := range users {
+	for i, w := range workloads {
 		all.Go(func() {
-			if err := do(c); err != nil {
-				errs[i] = fmt.Errorf("%s: %w", c.id, err)
+			if err := do(w); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", w.id, err)
 			}
 		})
 	}
@@ -367,12 +367,12 @@ const (
 	clients   = "clients"   // of an app or a function
 )
 
-// act is a command that a person had to run.
-type act struct {
+// manualAction is a command that a person had to run.
+type manualAction struct {
 	role         string
-	user         *column // nil: it is for all
-	statement    bool    // the operators have signed
-	duringOutage bool    // a node was down, so the operators could not plan it
+	workload     *workload // nil: it is for all
+	statement    bool      // the operators have signed
+	duringOutage bool      // a node was down, so the operators could not plan it
 }
 
 // roleOf returns the role that runs a command, or "" for routine commands that run unattended. An unknown command counts as an admin's, so

@@ -29,22 +29,22 @@ func BenchmarkUpdateBetweenRegions(b *testing.B) {
 		b.Run(released, func(b *testing.B) {
 			repo.BuildRelease(b, released, "clavigerd-sim", "claviger", "claviger-archive")
 			old := "-" + released[:7]
-			s := newWeatherSite(b, old)
+			s := newFaultCluster(b, old)
 			c := s.clientOfAllNodes()
 			restart := func(node int, release string) {
-				s.kill(s.Nodes[yearSlots[node]])
+				s.killProcess(s.Nodes[nodeSlots[node]])
 				s.release = release
 				s.startNode(node)
-				s.awaitWhole()
+				s.awaitHealthy()
 			}
 			var longest time.Duration
-			for updated, odd := range []struct {
+			for updated, minority := range []struct {
 				node    int
 				release string
 			}{{0, ""}, {2, old}} {
 				restart(updated, "")
-				for seen, tries := map[int]bool{}, 0; len(seen) < len(yearSlots); tries++ {
-					if rank := s.rankOfID(c, odd.node); !seen[rank] {
+				for seen, tries := map[int]bool{}, 0; len(seen) < len(nodeSlots); tries++ {
+					if rank := s.rankOfID(c, minority.node); !seen[rank] {
 						gap := s.gapAfterLeaderPause(c)
 						seen[rank] = true
 						longest = max(longest, gap)
@@ -52,7 +52,7 @@ func BenchmarkUpdateBetweenRegions(b *testing.B) {
 					} else if tries%3 == 2 { // the other two ids may make the missing rank unlikely, so redraw one of them
 						restart(1, []string{old, ""}[updated])
 					} else {
-						restart(odd.node, odd.release)
+						restart(minority.node, minority.release)
 					}
 				}
 			}
@@ -61,40 +61,40 @@ func BenchmarkUpdateBetweenRegions(b *testing.B) {
 	}
 }
 
-func (s *weatherSite) clientOfAllNodes() *client.Client {
+func (s *faultCluster) clientOfAllNodes() *client.Client {
 	world := s.simWorld()
-	file, err := clusterfile.Read(s.path("cluster.json"))
-	s.check(err)
-	machine, err := world.Machine(s.unique("vm-"))
-	s.check(err)
+	file, err := clusterfile.Read(s.filePath("cluster.json"))
+	s.requireNoError(err)
+	machine, err := world.Machine(s.uniqueName("vm-"))
+	s.requireNoError(err)
 	app, err := machine.Launch(sim.App("orders"))
-	s.check(err)
+	s.requireNoError(err)
 	c, err := client.New(client.Config{ClusterID: file.ClusterID, Root: world.Root(), Attest: ratls.Attester(app.Quote, world.Collateral),
-		Endpoints: []string{s.seats[0].api, s.seats[1].api, s.seats[2].api}})
-	s.check(err)
+		Endpoints: []string{s.addresses[0].api, s.addresses[1].api, s.addresses[2].api}})
+	s.requireNoError(err)
 	s.T.Cleanup(func() { c.Close() })
 	return c
 }
 
 // rankOfID returns how many members have a lower id than a node.
-func (s *weatherSite) rankOfID(c *client.Client, node int) int {
+func (s *faultCluster) rankOfID(c *client.Client, node int) int {
 	cluster, err := c.Cluster(s.T.Context())
-	s.check(err)
+	s.requireNoError(err)
 	slices.SortFunc(cluster.Members, func(a, b api.Member) int { return bytes.Compare(a.ServerID[:], b.ServerID[:]) })
-	return slices.IndexFunc(cluster.Members, func(m api.Member) bool { return m.Slot == yearSlots[node] })
+	return slices.IndexFunc(cluster.Members, func(m api.Member) bool { return m.Slot == nodeSlots[node] })
 }
 
 // gapAfterLeaderPause returns the longest wait for a key in the 15 seconds from the start of the pause. It gives up after 90 seconds.
-func (s *weatherSite) gapAfterLeaderPause(c *client.Client) (longest time.Duration) {
-	defer s.awaitWhole()
-	leader := s.awaitWhole()
+func (s *faultCluster) gapAfterLeaderPause(c *client.Client) (longest time.Duration) {
+	defer s.awaitHealthy()
+	leader := s.awaitHealthy()
 	defer s.network.delayBy(150 * time.Millisecond)()
-	time.AfterFunc(3*time.Second, s.paused.begin(s.Nodes[yearSlots[leader]]))
+	time.AfterFunc(3*time.Second, s.paused.pauseProcesses(s.Nodes[nodeSlots[leader]]))
 	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); {
 		ctx, cancel := context.WithTimeout(s.T.Context(), 90*time.Second)
 		began := time.Now()
 		if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}); ctx.Err() == nil {
-			s.check(err)
+			s.requireNoError(err)
 		}
 		cancel()
 		longest = max(longest, time.Since(began))
