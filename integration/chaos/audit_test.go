@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// A trailChecker follows the audit trail of the run's policy, and compares it with the receipts that clients hold.
+// trailChecker reads the audit trail of the run's policy, and compares it with the receipts that clients have received.
 //
 // It reads after each round, long before the trail is full, and a run has no recovery. So no gap can explain a missing line.
 type trailChecker struct {
@@ -38,7 +38,7 @@ type trailChecker struct {
 
 var chaosApprover = governtest.New(1)
 
-// newTrailChecker creates a team and a policy for chaosImage.
+// newTrailChecker creates a team, a policy that allows the clients' image, and a grant to read that policy's audit trail.
 func newTrailChecker(ctx context.Context, s *site, cl *client.Client) (*trailChecker, error) {
 	ctx, cancel := context.WithTimeout(ctx, chaosHealLimit)
 	defer cancel()
@@ -101,7 +101,7 @@ func (c *trailChecker) noteReceipt(r api.Receipt) {
 	c.receipts = append(c.receipts, r)
 }
 
-// checkReceipts requires exactly one line for each new receipt. Nobody may be calling.
+// checkReceipts requires exactly one line of the audit trail for each new receipt. The clients must be paused.
 func (c *trailChecker) checkReceipts() error {
 	lines, err := c.readNewLines()
 	if err != nil {

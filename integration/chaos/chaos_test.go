@@ -19,12 +19,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// Process chaos: real clavigerd-sim processes, each in a network namespace of its own where the machine allows that, a
-// nemesis that breaks processes, disks, clocks and packets, and clients whose history must be that of one counter.
+// The flags of TestProcessChaos. doc.go describes the test, and defines its terms.
 //
 //	CLAVIGER_TEST_ALL=1 go test ./integration/chaos -run TestProcessChaos -v -timeout 40m -args -chaos.minutes=30 -chaos.seed=1 -chaos.nodes=5
 //
-// The seed decides what the nemesis does, not how the machine schedules it: a run with the same seed is a similar run.
+// The seed determines the nemesis's choices, but not the timing of processes. Two runs with one seed are similar, not identical.
 var (
 	chaosMinutes = flag.Float64("chaos.minutes", 0.12, "minutes of rounds; starting and checking come on top")
 	chaosSeed    = flag.Uint64("chaos.seed", 1, "seed of the nemesis")
@@ -37,14 +36,14 @@ var (
 	chaosPlain   = flag.Bool("chaos.plain", false, "use loopback addresses even where namespaces can be had")
 )
 
-// The environment of the process that the test starts to be the laboratory.
+// The environment variables of the runner, the child process that performs the run.
 const (
-	chaosInsideEnv = "CLAVIGER_CHAOS_INSIDE" // full or plain
+	chaosInsideEnv = "CLAVIGER_CHAOS_INSIDE" // the mode: full (with namespaces), plain (without) or probe
 	chaosBinEnv    = "CLAVIGER_CHAOS_BIN"    // where the commands are
 	chaosDirEnv    = "CLAVIGER_CHAOS_DIR"
 )
 
-// TestMain runs the chaos itself instead of the tests, if TestProcessChaos has started this process.
+// TestMain acts as the runner instead of running tests, if TestProcessChaos has started this process.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	switch mode := os.Getenv(chaosInsideEnv); mode {
@@ -57,11 +56,12 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// chaosReserve is what a run needs besides its rounds: building, founding, the last heal and the report.
+// chaosReserve is the time that a run needs besides its rounds: for the build, the bootstrap, the last recovery and the report.
 const chaosReserve = 90 * time.Second
 
-// TestProcessChaos starts itself again in namespaces of its own: user, so that nobody need be root; network, for the
-// switch; mount, for small disks; and process, so that the kernel ends every process of the run with it, whatever happens.
+// TestProcessChaos checks that a cluster stays consistent under random faults. It starts the test binary again as the runner, in four new
+// namespaces: user, so that it needs no root; network, for the virtual switch; mount, for small disks; and PID, so that the kernel kills
+// all processes of the run when the runner exits.
 func TestProcessChaos(t *testing.T) {
 	testtier.Release(t)
 	if *chaosNodes != 3 && *chaosNodes != 5 {
@@ -98,7 +98,7 @@ func TestProcessChaos(t *testing.T) {
 	}
 }
 
-// chaosDir returns a short path for the run, and a function that says where it is left.
+// chaosDir returns a directory with a short path for the run. Calling keep prevents its removal, and returns the path.
 func chaosDir(t *testing.T) (dir string, keep func() string) {
 	dir = *chaosKeep
 	if dir != "" {
@@ -122,9 +122,9 @@ func chaosDir(t *testing.T) (dir string, keep func() string) {
 	return dir, func() string { kept = true; return dir }
 }
 
-// chaosRun starts the laboratory and passes its output on, until it ends or ctx does.
+// chaosRun starts the runner, and copies its output until it exits or ctx ends.
 func chaosRun(ctx context.Context, mode, dir, bin string) error {
-	runtime.LockOSThread() // the child shall die with this thread, that is, with this process
+	runtime.LockOSThread() // Pdeathsig kills the child when this thread exits
 	defer runtime.UnlockOSThread()
 	cmd := chaosSelf(mode)
 	cmd.Env = append(cmd.Env, chaosBinEnv+"="+bin, chaosDirEnv+"="+dir)
@@ -136,7 +136,7 @@ func chaosRun(ctx context.Context, mode, dir, bin string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })() // with it ends everything it started
+	defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })() // this also kills the nodes
 	for scan := bufio.NewScanner(out); scan.Scan(); {
 		fmt.Println(scan.Text())
 	}
@@ -146,7 +146,7 @@ func chaosRun(ctx context.Context, mode, dir, bin string) error {
 	return nil
 }
 
-// chaosSelf is this test binary as the laboratory.
+// chaosSelf returns the command that starts this test binary as the runner.
 func chaosSelf(mode string) *exec.Cmd {
 	cmd := exec.Command("/proc/self/exe",
 		fmt.Sprint("-chaos.minutes=", *chaosMinutes), fmt.Sprint("-chaos.seed=", *chaosSeed), fmt.Sprint("-chaos.nodes=", *chaosNodes),
@@ -161,7 +161,7 @@ func chaosSelf(mode string) *exec.Cmd {
 	return cmd
 }
 
-// chaosCanIsolate tries it: namespaces, a TUN device, a small disk.
+// chaosCanIsolate returns an error unless this machine lets the runner create namespaces, a TUN device and a small disk.
 func chaosCanIsolate() error {
 	if _, err := exec.LookPath("ip"); err != nil {
 		return err

@@ -20,13 +20,16 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// A crowd is the clients of a run. They call through one gate, so that a check can wait until nobody calls.
+// This file has the clients of a chaos run. Callers request keys and read the size of the transparency log, and record each operation in
+// the history. Intruders request keys that they must not get. doc.go defines the other terms.
+
+// crowd is all clients of a run.
 type crowd struct {
 	site   *site
 	ledger *ledger
 	trail  *trailChecker
 	gaps   *gaps
-	gate   sync.RWMutex
+	gate   sync.RWMutex // callers hold it for reading during a call, so locking it pauses them
 	image  sim.Image
 	wg     sync.WaitGroup
 	cancel context.CancelFunc
@@ -40,7 +43,7 @@ const (
 	chaosAttempt = 1500 * time.Millisecond
 )
 
-// clientOf makes a client of some endpoints.
+// clientOf returns a client of these endpoints that runs in the image on a simulated machine.
 func (s *site) clientOf(machine string, image sim.Image, endpoints ...string) (*client.Client, error) {
 	evidence, err := workloadtest.NewAttester(s.world, machine, image, *chaosQuote)
 	if err != nil {
@@ -55,11 +58,11 @@ type caller struct {
 	crowd   *crowd
 	id      int
 	clients []*client.Client
-	epoch   uint64
-	size    uint64
+	epoch   uint64 // the latest that it has seen
+	size    uint64 // the largest log size that it has seen
 }
 
-// gather starts the clients.
+// gather starts the callers and three intruders: a debug build, another version, and another platform.
 func gather(s *site, g *gaps) (*crowd, error) {
 	c := &crowd{site: s, gaps: g, image: workloadtest.OrdersImage}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -75,7 +78,7 @@ func gather(s *site, g *gaps) (*crowd, error) {
 		return nil, err
 	}
 	c.ledger = newLedger(view.LogSize)
-	g.pause() // until here nobody has asked
+	g.pause() // the time before the first request is no outage
 	for id := range chaosCallers {
 		caller, err := c.newCaller(id, workloadtest.OrdersImage)
 		if err != nil {
@@ -117,13 +120,13 @@ func (c *crowd) newCaller(id int, image sim.Image) (*caller, error) {
 	return out, nil
 }
 
-// disperse ends the clients.
+// disperse stops the clients, and waits for them.
 func (c *crowd) disperse() {
 	c.cancel()
 	c.wg.Wait()
 }
 
-// pick is a client that knows all nodes, half of the time, or one of a random node.
+// pick returns the client of all nodes half of the time, and otherwise the client of one random node.
 func (c *caller) pick() *client.Client {
 	if rand.IntN(2) == 0 {
 		return c.clients[0]
@@ -147,13 +150,14 @@ func (c *caller) run() {
 	}
 }
 
-// sent notes when each attempt of a call had a connection, and to whom: whatever was sent was sent after that.
+// sent records when each attempt of a call obtained its connection. An attempt cannot take effect before that.
 type sent struct {
 	mu   sync.Mutex
-	at   []int64
-	last string
+	at   []int64 // one tick for each attempt
+	last string  // the node's address in the last attempt
 }
 
+// trace returns a context that records the attempts of a call.
 func (l *ledger) trace(ctx context.Context) (context.Context, *sent) {
 	s := &sent{}
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
@@ -172,7 +176,7 @@ func (c *crowd) pickConstraint() string {
 	return c.image.Constraint()
 }
 
-// release asks for a key.
+// release requests a random key, and records the outcome in the history.
 func (c *caller) release(cl *client.Client) {
 	l := c.crowd.ledger
 	name := fmt.Sprint("key-", rand.IntN(chaosNames))
@@ -188,7 +192,7 @@ func (c *caller) release(cl *client.Client) {
 		if !c.tolerable(err) {
 			c.crowd.site.broken.add("client %d: %v", c.id, err)
 		}
-		l.attempts(sent.at) // any of them may have taken a leaf
+		l.attempts(sent.at) // each of them may have appended a leaf
 		c.crowd.gaps.failed()
 		return
 	}
@@ -208,11 +212,12 @@ func (c *caller) release(cl *client.Client) {
 	c.saw(reply.Epoch, 0)
 }
 
-// tolerable: a genuine node never gives an answer that does not hold, whatever its host does.
+// tolerable reports whether faults can explain an error. They cannot explain a response that fails verification.
 func (c *caller) tolerable(err error) bool { return !errors.Is(err, client.ErrReply) }
 
-// read asks for the size of the log, as of now: a node says what it has, so it is first made to prove by a call that goes
-// through a safe read that it has everything that was acknowledged before. Both answers must come from one node.
+// read reads the current size of the log, and records it in the history. A node reports the size from its local state, which may be stale.
+// So the caller first requests a public key, which makes the node catch up with all acknowledged writes. The read counts only if both
+// responses come from the same node.
 func (c *caller) read(cl *client.Client) {
 	l := c.crowd.ledger
 	ctx, cancel := context.WithTimeout(c.crowd.ctx, chaosCall)
@@ -252,7 +257,7 @@ func (c *caller) unread(err error) {
 	l.failed++
 }
 
-// saw: epoch and log only grow before one client's eyes.
+// saw reports a violation if this caller sees the epoch or the log size decrease. A size of 0 means unknown.
 func (c *caller) saw(epoch, size uint64) {
 	if epoch < c.epoch || size != 0 && size < c.size {
 		c.crowd.site.broken.add("client %d saw epoch %d and %d leaves after epoch %d and %d", c.id, epoch, size, c.epoch, c.size)
@@ -260,7 +265,7 @@ func (c *caller) saw(epoch, size uint64) {
 	c.epoch, c.size = epoch, max(size, c.size)
 }
 
-// intrude asks for the key of an app that this one is not, and must never get it.
+// intrude keeps requesting another image's key, and reports a violation if it ever gets it.
 func (c *caller) intrude() {
 	l := c.crowd.ledger
 	for c.crowd.ctx.Err() == nil {
@@ -283,7 +288,7 @@ func (c *caller) intrude() {
 	}
 }
 
-// barrier stops all clients, checks everything since the last barrier, runs look while nobody calls, and lets them go on.
+// barrier pauses the callers, and checks the history and the receipts since the previous call. It also runs inspect during the pause.
 func (c *crowd) barrier(look func() error) error {
 	c.gaps.pause()
 	c.gate.Lock()

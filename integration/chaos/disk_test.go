@@ -11,7 +11,9 @@ import (
 	"syscall"
 )
 
-// empty removes what is in a directory, and not the directory, which may be a disk.
+// This file has the operations on the nodes' data directories that disk faults use. doc.go defines the terms.
+
+// empty removes the contents of a directory. It keeps the directory itself, which may be a mount point.
 func empty(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -25,7 +27,7 @@ func empty(dir string) error {
 	return nil
 }
 
-// copyData makes to hold what from holds, as far as that can be read while a process is writing there.
+// copyData replaces the contents of the directory to with a copy of from. It skips files that a running node removes meanwhile.
 func copyData(to, from string) error {
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
@@ -53,7 +55,7 @@ func copyData(to, from string) error {
 	})
 }
 
-// chaosFiller takes all that is left of a disk.
+// chaosFiller is the name of the file that fills a disk.
 const chaosFiller = "filler"
 
 func (e *seat) fillDisk() error {
@@ -81,10 +83,10 @@ func (e *seat) freeDisk() error {
 	return err
 }
 
-// tidy is what an operator does from time to time, here between two boots: archives of boots that are long gone make room.
+// tidy empties a stopped node's disk if at least half of it is used, as an operator would prune old archives.
 func (e *seat) tidy() error {
 	if _, err := os.Stat(filepath.Join(e.data, chaosFiller)); !e.disk || err == nil {
-		return nil // nobody to tidy up, or full on purpose
+		return nil // the disk has no size limit, or is full on purpose
 	}
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(e.data, &st); err != nil || st.Bavail > st.Blocks/2 {

@@ -16,5 +16,18 @@
 // and each receipt of a policy must match one line of its audit trail. The flag -chaos.blind and TestCounterHistories show that the check
 // can fail.
 //
+// The files use these terms:
+//
+//   - The runner is the child process of the test that performs the run inside the namespaces.
+//   - The nemesis, as in Jepsen, chooses and injects the faults. Its victims are the slots that it targets in a round.
+//   - A slot is a position in the cluster, and a boot is one process of a node, from start to exit.
+//   - Each slot has two hosts. Its regular node runs on the home host, and clones and impostors run on the spare host.
+//   - A clone is a second process with the slot's machine identity. An impostor claims the slot from another machine.
+//   - A release is a key release. Each appends one leaf to the transparency log.
+//   - A gap is a period in which no client gets a key.
+//   - A violation is an observation that fails the run.
+//
+// To run it for longer:
+//
 //	CLAVIGER_TEST_ALL=1 go test ./integration/chaos -run TestProcessChaos -v -timeout 40m -args -chaos.minutes=30 -chaos.seed=1 -chaos.nodes=5
 package chaos

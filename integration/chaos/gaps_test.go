@@ -10,26 +10,26 @@ import (
 	"time"
 )
 
-// gaps measures how long nobody got a key, by the kind of fault that began last.
+// gaps measures gaps, the periods in which no client gets a key. It attributes each gap to the fault that began last.
 type gaps struct {
 	mu      sync.Mutex
-	last    time.Time // of the last release, or when the clients were let go
-	kind    string
-	current time.Duration // longest since the fault began
-	byKind  map[string][]time.Duration
+	last    time.Time                  // of the last key release, or of the end of a pause
+	kind    string                     // of the current fault
+	current time.Duration              // longest since the fault began
+	byKind  map[string][]time.Duration // the longest gap of each past fault
 	longest time.Duration
-	worst   string
+	worst   string        // the kind of fault with the longest gap
 	steady  time.Duration // longest in tolerated rounds
 }
 
-// wildly marks faults of rounds that break more than a cluster must stand.
+// wildly is appended to the kind of a fault in a wild round, in which the cluster need not stay available.
 const wildly = " (wild)"
 
 func newGaps() *gaps {
 	return &gaps{byKind: map[string][]time.Duration{}, last: time.Now()}
 }
 
-// measure takes note of the time since the last release.
+// measure updates the maxima with the time since the last key release. The caller holds mu.
 func (g *gaps) measure() {
 	gap := time.Since(g.last)
 	if g.kind == "" {
@@ -57,7 +57,7 @@ func (g *gaps) failed() {
 	g.measure()
 }
 
-// fault closes the account of the fault before.
+// fault stores the longest gap of the previous fault, and starts measuring for a new one.
 func (g *gaps) fault(kind string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -67,7 +67,7 @@ func (g *gaps) fault(kind string) {
 	g.kind, g.current = kind, 0
 }
 
-// pause is for times in which the clients are held.
+// pause restarts the current gap, so that the time in which the test pauses the clients does not count.
 func (g *gaps) pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -86,7 +86,7 @@ func (g *gaps) since() time.Time {
 	return g.last
 }
 
-// spread is median and maximum.
+// spread formats the median, the maximum and the number of the durations.
 func spread(list []time.Duration) string {
 	if len(list) == 0 {
 		return "none"

@@ -16,19 +16,24 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// The transparency log is a counter: a release takes the next leaf and says which, a read says how many there are. A
-// chaosOp is one call as its client saw it; instants are ticks of one clock.
+// This file checks that the clients' history is linearizable. It models the transparency log as a counter: a key release appends a leaf and
+// returns its index, and a read returns the number of leaves.
+//
+// The history is checked in windows, one for each round. An attempt that got no response is open: it may have appended a leaf, or may still
+// do so. Every leaf must belong either to an acknowledged release or to an open attempt.
+
+// chaosOp is one call as its client saw it. Times are ticks of a logical clock that all clients share.
 type chaosOp struct {
 	client       int
-	release      bool
+	release      bool // a key release; otherwise a read
 	call, ret    int64
 	value        uint64 // index of the leaf, or size of the log
-	unknown      bool   // a release that nobody knows the outcome of: it may happen at any time from call on
+	unknown      bool   // an open attempt, which may take effect at any time after call
 	size         uint64
 	root, record string
 }
 
-// counterModel is what the log must look like to everybody.
+// counterModel is the sequential specification of the log. An operation's input is true for a release, and false for a read.
 func counterModel(start uint64) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return start },
@@ -48,17 +53,17 @@ func counterModel(start uint64) porcupine.Model {
 	}
 }
 
-// A ledger is the history of all clients since the last window was checked, and what must be true of all of it.
+// ledger holds the operations of the current window, and the values that must stay consistent throughout the run.
 type ledger struct {
 	ticks atomic.Int64
 
 	mu      sync.Mutex
 	start   uint64    // size of the log when the window began
-	began   int64     // tick at which it did
-	over    int64     // see forgotten
+	began   int64     // the tick at which the window began
+	over    int64     // see lastExpiredTick
 	repeats int       // see noteRepeats
-	done    []chaosOp // with an outcome
-	open    []int64   // calls of attempts without one that may still happen
+	done    []chaosOp // operations that got a response
+	open    []int64   // start ticks of the open attempts
 	sent    []mark    // when attempts were noted, in order
 	now     func() time.Time
 	roots   map[uint64]string // by size
@@ -69,14 +74,14 @@ type ledger struct {
 	releases, reads, unknown, ghosts, refused, failed, windows int
 }
 
-// A mark says which tick it was at an instant.
+// mark relates a tick to the wall clock.
 type mark struct {
 	tick int64
 	at   time.Time
 }
 
-// chaosLate is how long a request may be under way when its client has given up. TCP repeats what a cut has swallowed after up to as
-// long again, and the next cut may swallow that as well.
+// chaosLate is how long a request may still arrive after its client has given up. TCP's backoff can delay a retransmission by as long as
+// the partition lasted, and the next partition may drop that one too.
 const chaosLate = 30 * time.Second
 
 func newLedger(start uint64) *ledger {
@@ -85,7 +90,7 @@ func newLedger(start uint64) *ledger {
 
 func (l *ledger) tick() int64 { return l.ticks.Add(1) }
 
-// attempts takes note of requests that were sent and not answered.
+// attempts records the start ticks of requests that got no response.
 func (l *ledger) attempts(sent []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,8 +99,8 @@ func (l *ledger) attempts(sent []int64) {
 	l.unknown += len(sent)
 }
 
-// noteRepeats takes the number of releases that nodes have repeated so far, unnoticed by their clients. Each one is another attempt
-// without an outcome, which may have begun at any time in this window.
+// noteRepeats takes the total number of releases that nodes have retried internally. Each new retry is an open attempt, which may have
+// begun at any time in this window.
 func (l *ledger) noteRepeats(total int) {
 	l.mu.Lock()
 	added := slices.Repeat([]int64{l.began}, total-l.repeats)
@@ -104,7 +109,7 @@ func (l *ledger) noteRepeats(total int) {
 	l.attempts(added)
 }
 
-// add takes note of a call that has an outcome.
+// add records a call that got a response, and compares its receipt and root with earlier ones.
 func (l *ledger) add(o chaosOp) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,7 +133,7 @@ func (l *ledger) same(known map[uint64]string, at uint64, value, complaint strin
 	known[at] = value
 }
 
-// key takes note of the bytes that a request got.
+// key records the hash of a key. The same request must always yield the same key.
 func (l *ledger) key(request, hash string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,8 +143,8 @@ func (l *ledger) key(request, hash string) {
 	l.keys[request] = hash
 }
 
-// window checks everything since the last one. Nobody may be calling, and size is what a read has just returned: what is
-// above it belongs to the next window, so that windows are checked one by one and together are the whole history.
+// window checks the current window, and starts the next. The clients must be paused, and size must come from a fresh read. Later leaves
+// belong to the next window, so the windows together cover the whole history.
 func (l *ledger) window(size uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,8 +160,8 @@ func (l *ledger) window(size uint64) error {
 	if err := checkCounter(l.start, ops); err != nil {
 		return err
 	}
-	// What was sent before this window, and long ago, will not happen any more. To keep it would be to explain with it what has
-	// no explanation, such as an entry that counts twice.
+	// Drop the open attempts of earlier windows that are too old to take effect. Otherwise they could hide a real error, such as an entry that
+	// is applied twice.
 	over := l.forgotten()
 	rest = slices.DeleteFunc(rest, func(call int64) bool { return call < l.began && call <= over })
 	l.start, l.began, l.done, l.open = size, l.tick(), nil, rest
@@ -164,7 +169,7 @@ func (l *ledger) window(size uint64) error {
 	return nil
 }
 
-// forgotten returns the last tick that is longer ago than chaosLate.
+// forgotten returns the last tick that is older than chaosLate.
 func (l *ledger) forgotten() (tick int64) {
 	for len(l.sent) > 0 && l.now().Sub(l.sent[0].at) > chaosLate {
 		tick = l.sent[0].tick
@@ -174,10 +179,8 @@ func (l *ledger) forgotten() (tick int64) {
 	return l.over
 }
 
-// complete adds the releases that nobody knows the outcome of but that have happened, since there are leaves without an
-// owner: each such leaf was taken by one of the calls without an outcome, at any time since. To the lowest leaf goes the
-// earliest call: if any way to share them out agrees with the rest of the history, this one does, because a lower leaf must
-// have been taken earlier.
+// complete assigns an open attempt to each leaf that has no acknowledged release. It returns the completed history and the unused attempts.
+// The lowest leaf gets the earliest attempt. If any assignment is linearizable, this one is, because lower leaves were appended earlier.
 func complete(start, size uint64, done []chaosOp, open []int64) (ops []chaosOp, rest []int64, err error) {
 	owned := map[uint64]bool{}
 	for _, o := range done {
@@ -203,7 +206,7 @@ func complete(start, size uint64, done []chaosOp, open []int64) (ops []chaosOp, 
 	return ops, rest, nil
 }
 
-// checkCounter asks porcupine.
+// checkCounter checks with Porcupine that the operations are linearizable.
 func checkCounter(start uint64, ops []chaosOp) error {
 	var end int64
 	for _, o := range ops {
@@ -224,7 +227,7 @@ func checkCounter(start uint64, ops []chaosOp) error {
 	return err
 }
 
-// earliestContradiction looks for the two calls that people should look at first.
+// earliestContradiction describes the first two calls whose results contradict their order, as a starting point for debugging.
 func earliestContradiction(ops []chaosOp) string {
 	sorted := slices.SortedFunc(slices.Values(ops), func(a, b chaosOp) int { return cmp.Compare(a.call, b.call) })
 	position := func(o chaosOp) uint64 { // number of leaves after it
@@ -243,7 +246,7 @@ func earliestContradiction(ops []chaosOp) string {
 	return fmt.Sprintf("%d operations, no two of which contradict each other", len(ops))
 }
 
-// TestCounterHistories feeds the checker histories that it must and must not accept: one that cannot fail proves nothing.
+// TestCounterHistories checks that the history checker accepts linearizable histories and rejects others. Each log starts with 10 leaves.
 func TestCounterHistories(t *testing.T) {
 	t.Parallel()
 	w := func(call, ret int64, index uint64) chaosOp {
@@ -253,9 +256,9 @@ func TestCounterHistories(t *testing.T) {
 		return chaosOp{call: call, ret: ret, value: size, size: size}
 	}
 	for name, tc := range map[string]struct {
-		size uint64
+		size uint64 // of the log at the end
 		done []chaosOp
-		open []int64
+		open []int64 // start ticks of attempts without a response
 		good bool
 	}{
 		"nothing":                          {10, nil, nil, true},
@@ -279,13 +282,13 @@ func TestCounterHistories(t *testing.T) {
 			err = checkCounter(10, ops)
 		}
 		if (err == nil) != tc.good {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: the checker returned %v, want accepted = %t", name, err, tc.good)
 		}
 	}
 }
 
-// TestLedgerExpiresCallsWithoutOutcome: a call without an outcome explains a leaf in its own window and in the next one, and later only while it may
-// still be under way.
+// TestLedgerExpiresCallsWithoutOutcome checks that an open attempt can account for a leaf in its own window and the next one. In later
+// windows it can do so only until chaosLate has passed.
 func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 	t.Parallel()
 	for _, wait := range []time.Duration{chaosLate, chaosLate + 1} {
@@ -300,7 +303,7 @@ func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 				}
 			}
 			if err, good := l.window(6), idle < 2 || wait <= chaosLate; (err == nil) != good {
-				t.Errorf("after %d quiet windows and %v: %v", idle, wait, err)
+				t.Errorf("a new leaf after %d quiet windows and %v: got %v, want accepted = %t", idle, wait, err, good)
 			}
 		}
 	}
@@ -314,11 +317,12 @@ func TestLedgerAllowsOneLeafForEachRepeat(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l.noteRepeats(2); l.window(8) == nil {
-		t.Error("two repeats explain three leaves")
+		t.Error("the checker accepted three leaves for two retries, want an error")
 	}
 }
 
-// TestLedgerFaults: two receipts for a leaf, two roots of a size and two keys for a request are found.
+// TestLedgerFaults checks that the history detects two receipts for one leaf, two roots for one size, two keys for one request, and a
+// receipt for a leaf outside its tree.
 func TestLedgerFaults(t *testing.T) {
 	t.Parallel()
 	for name, f := range map[string]func(*ledger){
@@ -336,7 +340,7 @@ func TestLedgerFaults(t *testing.T) {
 		l := newLedger(0)
 		f(l)
 		if len(l.faults) != 1 {
-			t.Errorf("%s: %q", name, l.faults)
+			t.Errorf("%s: detected %q, want exactly one inconsistency", name, l.faults)
 		}
 	}
 }

@@ -11,35 +11,35 @@ import (
 	"time"
 )
 
-// A nemesis breaks a site. In a tolerated round everything that can cost a node its roots, or its part in the cluster,
-// happens to at most a minority of slots, the victims. In a wild round the same minority may lose its roots, and beyond that
-// all nodes may be frozen, cut off and told wrong times.
+// nemesis injects random faults. In a tolerated round, it targets only a minority of the slots, the victims. In a wild round, it may also
+// suspend or partition all nodes, or set all their clocks wrong, but still only the victims lose their root secrets. doc.go defines the
+// other terms.
 type nemesis struct {
 	site    *site
 	rand    *rand.Rand
-	bag     []fault // kinds not yet used since all were
+	bag     []fault // the faults that remain to be drawn; see drawFault
 	wildBag []fault
-	only    []string
+	only    []string // the kinds that -chaos.only selects
 	victims []*slotHome
 	wild    bool
 	counts  map[string]int
 	saved   map[string]bool // slots with a copy of an earlier directory
 	leader  func() string
-	story   []string
+	story   []string // descriptions of this round's faults
 }
 
-// A fault breaks something. What it leaves broken, heal mends.
+// fault is one kind of fault. Its effect may last until healAll ends the round.
 type fault struct {
 	kind  string
-	needs func(*site) bool
-	apply func(*nemesis, *slotHome) (string, error)
+	needs func(*site) bool                          // reports whether this machine supports the fault; nil means always
+	apply func(*nemesis, *slotHome) (string, error) // injects it at a victim, and returns a description
 }
 
 func switched(s *site) bool   { return s.fabric.isolated }
 func withTC(s *site) bool     { return s.fabric.tc != "" }
 func smallDisks(s *site) bool { return s.fabric.isolated }
 
-// faults are those of tolerated rounds; each meets one victim.
+// faults can occur in any round. They affect only victims.
 var faults = []fault{
 	{"kill", nil, (*nemesis).killFault},
 	{"storm", nil, (*nemesis).stormFault},
@@ -60,7 +60,7 @@ var faults = []fault{
 	{"disk-full", smallDisks, (*nemesis).diskFault},
 }
 
-// wildFaults meet everybody.
+// wildFaults affect all nodes.
 var wildFaults = []fault{
 	{"all-paused", nil, (*nemesis).allPaused},
 	{"all-cut", switched, (*nemesis).allCut},
@@ -77,7 +77,7 @@ func newNemesis(s *site, seed uint64, only string) *nemesis {
 	return n
 }
 
-// draw takes a kind out of a bag that holds each possible one once, so that none is forgotten.
+// draw takes the next fault from a shuffled bag, and refills the bag when it is empty. So every available kind occurs before any repeats.
 func (n *nemesis) draw(bag *[]fault, kinds []fault) (fault, bool) {
 	if len(*bag) == 0 {
 		for _, f := range kinds {
@@ -95,7 +95,7 @@ func (n *nemesis) draw(bag *[]fault, kinds []fault) (fault, bool) {
 	return f, true
 }
 
-// strike is the faults of one round. Told hears of each as it begins.
+// strike injects the one to three faults of a round. It calls onFault before each.
 func (n *nemesis) strike(told func(kind string)) error {
 	n.story = nil
 	n.wild = n.rand.IntN(4) == 0
@@ -124,7 +124,7 @@ func (n *nemesis) strike(told func(kind string)) error {
 	return nil
 }
 
-// choose picks a minority of slots, in half of the rounds with the leader.
+// choose picks a minority of the slots. In half of the rounds, it makes sure that the leader is among them.
 func (n *nemesis) choose() {
 	slots := slices.Clone(n.site.slots)
 	n.rand.Shuffle(len(slots), func(i, j int) { slots[i], slots[j] = slots[j], slots[i] })
@@ -137,7 +137,7 @@ func (n *nemesis) choose() {
 	n.victims = slots[:1+n.rand.IntN((len(slots)-1)/2)]
 }
 
-// target is who the next fault meets: often whoever leads now, if that is a victim or may become one.
+// target returns the victim of the next fault. Two times in five it prefers the current leader, provided that the victims stay a minority.
 func (n *nemesis) target() *slotHome {
 	if n.rand.IntN(5) < 2 {
 		leader := n.leader()
@@ -178,7 +178,7 @@ func (n *nemesis) names() string {
 	return strings.Join(list, "+")
 }
 
-// ports of the homes of some slots, and of all others.
+// split returns the switch ports of the selected slots, and those of all other slots.
 func (n *nemesis) split(in func(*slotHome) bool) (some, others []byte) {
 	for _, slot := range n.site.slots {
 		if in(slot) {
@@ -194,7 +194,7 @@ func only(v *slotHome) func(*slotHome) bool {
 	return func(s *slotHome) bool { return s == v }
 }
 
-// restart starts what has been killed. Which makes a new boot, whatever is on its disk.
+// restart starts a new boot on the slot's home host, unless one is running.
 func (n *nemesis) restart(v *slotHome) error {
 	if v.home.lives() {
 		return nil
@@ -252,7 +252,7 @@ func (n *nemesis) delayFault(v *slotHome) (string, error) {
 }
 
 func (n *nemesis) tcFault(v *slotHome) (string, error) {
-	_ = v.home.place.command("tc", "qdisc", "del", "dev", "tun0", "root") // it may have met this victim before
+	_ = v.home.place.command("tc", "qdisc", "del", "dev", "tun0", "root") // an earlier fault may have added one
 	return n.site.fabric.tc + " at " + v.name, v.home.place.command(n.site.fabric.tcArgs()...)
 }
 
@@ -287,7 +287,8 @@ func (n *nemesis) savedDir(v *slotHome) string {
 	return filepath.Join(n.site.dir, "saved", v.name)
 }
 
-// keepCopies takes copies of all directories, as a host does that means to bring them back one day.
+// keepCopies copies the nodes' data directories for later rollbacks. It replaces an existing copy only one time in three, so that some
+// copies are old.
 func (n *nemesis) keepCopies() error {
 	for _, slot := range n.site.slots {
 		if n.saved[slot.name] && n.rand.IntN(3) != 0 {
@@ -301,7 +302,7 @@ func (n *nemesis) keepCopies() error {
 	return nil
 }
 
-// redisk restarts a slot on another directory.
+// redisk kills a slot's node, lets change modify its data directory, and restarts it.
 func (n *nemesis) redisk(v *slotHome, change func() error) error {
 	v.home.kill()
 	if err := v.home.freeDisk(); err != nil {
@@ -332,7 +333,7 @@ func (n *nemesis) swapFault(v *slotHome) (string, error) {
 	})
 }
 
-// cloneFault starts a second process with slot, machine and a copy of the directory while the first lives.
+// cloneFault starts a second process for the slot beside the first, with the same machine identity and a copy of its directory.
 func (n *nemesis) cloneFault(v *slotHome) (string, error) {
 	if v.spare.lives() {
 		v.spare.kill()
@@ -358,7 +359,7 @@ func (n *nemesis) impostorFault(v *slotHome) (string, error) {
 	return "for " + v.name, v.spare.startWith(strings.TrimSuffix(v.spare.config, ".yaml") + "-evil.yaml")
 }
 
-// jump is a wrong time: hours or days, forwards or backwards.
+// jump returns a random clock error of hours or days, in either direction.
 func (n *nemesis) jump() time.Duration {
 	d := time.Duration(1+n.rand.IntN(24)) * time.Hour
 	if n.rand.IntN(2) == 0 {
@@ -372,7 +373,7 @@ func (n *nemesis) jump() time.Duration {
 
 func (n *nemesis) clockFault(v *slotHome) (string, error) {
 	d := n.jump()
-	n.everybodyMayEnd() // a leader whose clock is weeks ahead takes the collateral of all who join for expired
+	n.everybodyMayEnd() // a leader whose clock is weeks ahead rejects the collateral of joining nodes as expired
 	text := fmt.Sprintf("of %s by %+.0f h", v.name, d.Hours())
 	if err := v.setClock(d); err != nil || n.rand.IntN(2) == 0 {
 		return text, err
@@ -381,7 +382,7 @@ func (n *nemesis) clockFault(v *slotHome) (string, error) {
 	return text + ", and it restarts", n.restart(v)
 }
 
-// diskFault fills the disk under a running node, and lets it start on the full one, too.
+// diskFault fills the disk of a running node. Sometimes it also restarts the node on the full disk.
 func (n *nemesis) diskFault(v *slotHome) (string, error) {
 	v.home.mayEnd.Store(true)
 	if err := v.home.fillDisk(); err != nil {
@@ -398,7 +399,7 @@ func (n *nemesis) diskFault(v *slotHome) (string, error) {
 	if n.rand.IntN(2) == 0 {
 		return "of " + v.name + ", which restarts on it", nil
 	}
-	n.sleep(500, 1500) // it may get room again while it tries to join
+	n.sleep(500, 1500) // free the space while the node tries to join
 	return "of " + v.name + ", which restarts on it and gets room again", v.home.freeDisk()
 }
 
@@ -455,7 +456,7 @@ func (n *nemesis) allLossy(*slotHome) (string, error) {
 	return fmt.Sprintf("%.0f %%", 100*loss), nil
 }
 
-// killedWhileCut restarts the victims while nobody hears anybody.
+// killedWhileCut restarts the victims while all nodes are partitioned from each other.
 func (n *nemesis) killedWhileCut(v *slotHome) (string, error) {
 	for _, slot := range n.site.slots {
 		some, others := n.split(only(slot))
@@ -473,7 +474,7 @@ func (n *nemesis) killedWhileCut(v *slotHome) (string, error) {
 	return n.names(), nil
 }
 
-// heal mends everything, and starts every slot at home that does not run there in good order.
+// heal removes all faults, kills clones and impostors, and restarts every node that has exited or whose store has failed.
 func (n *nemesis) heal() error {
 	n.site.fabric.heal()
 	for _, slot := range n.site.slots {

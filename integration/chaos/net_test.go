@@ -19,31 +19,35 @@ import (
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
-// A place is where a process runs: a network namespace with one address, or in plain mode just some ports of 127.0.0.1. All
-// that happens in it happens on one thread, which is in the namespace and lives as long as the run.
+// This file has the virtual network of a chaos run. Each node has its own network namespace with a TUN device. A switch in the runner
+// copies packets between these devices, and can drop, delay or duplicate them. In plain mode, for machines without namespaces, all nodes
+// use 127.0.0.1, and there are no network faults.
+
+// place is a network namespace with one address or, in plain mode, a set of ports on 127.0.0.1. Namespaces belong to threads, so each has a
+// dedicated thread that runs its jobs.
 type place struct {
 	port byte      // of the switch, and last octet of the address
 	addr string    // IPv4
 	base int       // TCP ports are counted from here
-	mark io.Closer // holds them for the life of the process
+	mark io.Closer // keeps the ports reserved in plain mode
 	jobs chan func()
 }
 
-// What a node listens on, counted from the base of its place.
+// The ports of a node, as offsets from the base port.
 const chaosPeer, chaosAPI, chaosAdmin = 1, 2, 3
 
 func (p *place) at(offset int) string {
 	return fmt.Sprintf("%s:%d", p.addr, p.base+offset)
 }
 
-// do runs f on the place's thread: what f starts is in the namespace.
+// do runs f on the namespace's thread, so that the processes that f starts inherit the namespace.
 func (p *place) do(f func() error) error {
 	done := make(chan error)
 	p.jobs <- func() { done <- f() }
 	return <-done
 }
 
-// command runs a program in the place to its end.
+// command runs a program in the namespace, and waits for it.
 func (p *place) command(args ...string) error {
 	return p.do(func() error { return chaosCommand(args...) })
 }
@@ -55,15 +59,15 @@ func chaosCommand(args ...string) error {
 	return nil
 }
 
-// A wire is what happens to packets from one port to another.
+// wire describes what happens to the packets from one switch port to another.
 type wire struct {
 	cut        bool
-	loss, dup  float64       // of 1
-	delay, jit time.Duration // each packet waits delay plus up to jit, so that packets overtake each other
+	loss, dup  float64       // probabilities
+	delay, jit time.Duration // each packet waits for delay plus up to jitter, which reorders packets
 }
 
-// A fabric is the switch between the places: IP packets come from one TUN device and go to another, or do not. It is a
-// program and not netem, so that it can be one-way, differs for each pair, and works on kernels without that module.
+// fabric forwards IP packets between the TUN devices. Unlike netem, it can treat each direction of each pair differently, and needs no
+// kernel module.
 type fabric struct {
 	isolated bool // false: plain mode, nothing to switch
 
@@ -87,14 +91,14 @@ func newFabric(isolated bool) (*fabric, error) {
 	if !isolated {
 		return f, nil
 	}
-	// Mounts of ours shall not be seen outside, nor the other way round.
+	// Keep mounts from propagating into or out of this mount namespace.
 	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		return nil, fmt.Errorf("mounts: %w", err)
 	}
 	return f, f.plug(chaosHub)
 }
 
-// place makes a place with a port of its own.
+// place creates a namespace, and connects it to a port of the switch.
 func (f *fabric) place(port byte) (*place, error) {
 	p := &place{port: port, addr: fmt.Sprint(chaosNetwork, port), base: 7100, jobs: make(chan func())}
 	if !f.isolated {
@@ -161,7 +165,7 @@ func openTUN(name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "tun"), nil
 }
 
-// pump reads what a port sends.
+// pump forwards the IPv4 packets that arrive at a port, until its device is closed.
 func (f *fabric) pump(from byte, tun *os.File) {
 	buf := make([]byte, 65536)
 	for {
@@ -194,7 +198,7 @@ func (f *fabric) forward(from, to byte, packet []byte) {
 	for range copies {
 		f.passed.Add(1)
 		if w.delay+w.jit == 0 {
-			_, _ = out.Write(packet) // a full queue drops, as queues do
+			_, _ = out.Write(packet) // a full queue drops the packet
 			continue
 		}
 		f.delayed.Add(1)
@@ -203,7 +207,7 @@ func (f *fabric) forward(from, to byte, packet []byte) {
 	}
 }
 
-// set changes the wires from each of some ports to each of others.
+// set changes the links from one group of ports to another, in that direction only.
 func (f *fabric) set(from, to []byte, change func(*wire)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -219,20 +223,20 @@ func (f *fabric) set(from, to []byte, change func(*wire)) {
 	}
 }
 
-// both changes the wires between two groups of ports, in both directions.
+// both changes the links between two groups of ports, in both directions.
 func (f *fabric) both(a, b []byte, change func(*wire)) {
 	f.set(a, b, change)
 	f.set(b, a, change)
 }
 
-// heal makes all wires whole.
+// heal removes the faults from all links.
 func (f *fabric) heal() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	clear(f.wires)
 }
 
-// findTC looks for what this kernel's tc can do to a device.
+// findTC sets f.tc to the first queueing discipline that this kernel supports.
 func (f *fabric) findTC(p *place) {
 	for _, kind := range []string{"netem", "tbf"} {
 		f.tc = kind
@@ -245,7 +249,8 @@ func (f *fabric) findTC(p *place) {
 	f.tc = ""
 }
 
-// tcArgs is a bad link: with netem slow, lossy and out of order; with tbf narrow, so that queues build up and overflow.
+// tcArgs returns the tc command that degrades a link. netem delays, drops and reorders packets. tbf limits the bandwidth, so that queues
+// overflow.
 func (f *fabric) tcArgs() []string {
 	args := []string{"tc", "qdisc", "add", "dev", "tun0", "root"}
 	if f.tc == "netem" {
@@ -254,7 +259,7 @@ func (f *fabric) tcArgs() []string {
 	return append(args, "tbf", "rate", "400kbit", "burst", "4kb", "latency", "300ms")
 }
 
-// chaosProbe tries in the namespaces what a run needs.
+// chaosProbe is the runner's main function in probe mode. It tries to create a switch, a namespace and a disk, and returns an exit code.
 func chaosProbe() int {
 	f, err := newFabric(true)
 	if err == nil {
@@ -270,7 +275,7 @@ func chaosProbe() int {
 	return 0
 }
 
-// smallDisk mounts an empty disk of some MiB.
+// smallDisk mounts an empty tmpfs of the given size.
 func smallDisk(dir string, mib int) error {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm,mode=700", mib)); err != nil {
 		return fmt.Errorf("tmpfs: %w", err)

@@ -19,14 +19,17 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Limits. They are for machines that have other work; what was seen is in the report.
+// This file has the runner's main loop. Each round injects faults, removes them, waits for the cluster to recover, and checks its
+// consistency. doc.go defines the terms.
+
+// The time limits are generous, to allow for busy machines. The report has the measured times.
 const (
 	chaosHealLimit  = 60 * time.Second // from the last fault's end until every slot has a ready boot
 	chaosServeLimit = 20 * time.Second // from there until a release
 	chaosGapLimit   = 30 * time.Second // without a release in a tolerated round
 )
 
-// laboratoryRun is one run.
+// laboratoryRun holds the components and the statistics of a run.
 type laboratoryRun struct {
 	site    *site
 	crowd   *crowd
@@ -34,11 +37,11 @@ type laboratoryRun struct {
 	gaps    *gaps
 	rounds  int
 	wild    int
-	heals   []time.Duration
-	serves  []time.Duration
+	heals   []time.Duration // for each round, the time until all nodes were ready
+	serves  []time.Duration // for each round, the time from then until the first key release
 }
 
-// chaosMain is the inside of the test.
+// chaosMain is the runner's main function. It returns the exit code.
 func chaosMain(isolated bool) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -105,7 +108,7 @@ func (r *laboratoryRun) all(ctx context.Context, isolated bool) (err error) {
 	return ctx.Err()
 }
 
-// round is faults, healing, and a look at everything.
+// round injects faults, removes them, and checks the cluster and the clients' history.
 func (r *laboratoryRun) round(ctx context.Context) error {
 	r.rounds++
 	begin := time.Now()
@@ -149,7 +152,7 @@ func (r *laboratoryRun) round(ctx context.Context) error {
 	}
 }
 
-// settle waits until every slot has a ready boot at home, and a release has been served since.
+// settle waits until every slot has a ready node on its home host, and then until a key is released.
 func (r *laboratoryRun) settle(healed time.Time) error {
 	for {
 		waiting := r.unready()
@@ -181,15 +184,15 @@ func (r *laboratoryRun) settle(healed time.Time) error {
 	return nil
 }
 
-// reviveEnded restarts what ended late, as it may: a boot that learns only now that it was superseded by its clone, or that
-// gave up on joining while the host still made trouble. After that it must not end again.
+// reviveEnded restarts the nodes that stop as a late effect of a fault: those that were superseded by their clone, gave up joining, or ran
+// out of disk space. The new boot must not exit.
 func (r *laboratoryRun) reviveEnded() error {
 	for _, slot := range r.site.slots {
 		switch {
-		case slot.home.lives() && slot.home.failed(): // of a full disk, and only noticed now
+		case slot.home.lives() && slot.home.failed(): // it has noticed the full disk only now
 			slot.home.kill()
 		case slot.home.isReady() && saysSuperseded(testcluster.WhyNotReady(slot.home.admin)):
-			slot.home.kill() // its clone was admitted and is gone: it waits for its operator
+			slot.home.kill() // its clone took over the slot, so it waits for an operator to restart it
 		case slot.home.lives():
 			continue
 		}
@@ -220,7 +223,7 @@ func (e *seat) failed() bool {
 	return err == nil && m["claviger_raft_failed"] != 0
 }
 
-// leader is the slot that leads by its own account, or empty.
+// leader returns the first slot whose node reports that it leads, or "".
 func (r *laboratoryRun) leader() string {
 	for _, slot := range r.site.slots {
 		if m, err := testcluster.Metrics(slot.home.admin); err == nil && m["claviger_raft_leader"] == 1 {
@@ -230,7 +233,7 @@ func (r *laboratoryRun) leader() string {
 	return ""
 }
 
-// inspect is called while everything is whole and nobody calls. What must be true then may take a moment to be seen.
+// inspect waits up to 15 seconds for all nodes to agree. All faults must be removed, and the clients paused.
 func (r *laboratoryRun) inspect() error {
 	var err error
 	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -244,7 +247,7 @@ func (r *laboratoryRun) inspect() error {
 	return err
 }
 
-// agreement: one leader, one term, the same configuration, everything applied everywhere, nothing failed or halted.
+// agreement requires one leader, the same term, indexes and number of members at all nodes, and no failed or halted store.
 func (r *laboratoryRun) agreement() error {
 	var first map[string]float64
 	leaders := 0.0
@@ -275,8 +278,8 @@ func (r *laboratoryRun) agreement() error {
 	return nil
 }
 
-// watchSlot sees to it that two boots of a slot never both stay ready. For a moment they may: a boot that was removed goes by
-// what it has heard.
+// watchSlot reports a violation if two boots of a slot are both ready for 5 seconds. A short overlap is allowed, because a superseded boot
+// needs time to learn of its removal.
 func (r *laboratoryRun) watchSlot(ctx context.Context, slot *slotHome) {
 	since := time.Now()
 	for ctx.Err() == nil {
@@ -294,7 +297,7 @@ func (r *laboratoryRun) watchSlot(ctx context.Context, slot *slotHome) {
 	}
 }
 
-// members asks every node for the cluster: all must have the same log, of which each slot is a voter once.
+// members queries each node. All must report the same transparency log, and exactly one voter for each slot.
 func (r *laboratoryRun) members() error {
 	type head struct {
 		epoch, size uint64
@@ -348,14 +351,14 @@ func (r *laboratoryRun) oneVoterEach(c api.Cluster) error {
 	return nil
 }
 
-// counts is a line about the clients.
+// counts summarises the clients' operations in one line.
 func (l *ledger) counts() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return fmt.Sprintf("so far %d releases, %d reads, %d unknown of which %d happened, %d intruders refused", l.releases, l.reads, l.unknown, l.ghosts, l.refused)
 }
 
-// report prints what the run has been.
+// report prints the statistics of the run and, after a failure, the ends of the logs.
 func (r *laboratoryRun) report(failed error) {
 	fmt.Printf("chaos: seed %d, %d nodes: %d rounds, %d of them wild\n", *chaosSeed, *chaosNodes, r.rounds, r.wild)
 	if r.nemesis == nil || r.crowd == nil || r.crowd.ledger == nil {
@@ -395,7 +398,7 @@ func (r *laboratoryRun) report(failed error) {
 	}
 }
 
-// tails prints the end of the last log of each seat.
+// tails prints the end of the latest log of each host.
 func (r *laboratoryRun) tails() {
 	for _, slot := range r.site.slots {
 		for _, e := range []*seat{slot.home, slot.spare} {

@@ -24,7 +24,10 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A site is the directory of a run and all that is in it.
+// This file configures, starts and stops the nodes of a chaos run, and watches their logs and exits for violations. doc.go defines the
+// terms.
+
+// site is the cluster under test, with its directory and its network.
 type site struct {
 	dir, bin string
 	fabric   *fabric
@@ -34,7 +37,7 @@ type site struct {
 	broken   *complaints
 
 	clones  atomic.Int64 // alarms seen in logs
-	shown   atomic.Int64 // impostors shown the door, in logs of theirs
+	shown   atomic.Int64 // refused admissions in the logs of impostors
 	filled  atomic.Int64 // stores that stopped over a full disk
 	mu      sync.Mutex
 	rejoins []time.Duration // from start to ready
@@ -63,15 +66,15 @@ func (c *complaints) all() []string {
 	return c.list
 }
 
-// slotHome is a slot of the cluster: the machine it belongs to, and a second place where the host may run a clone.
+// slotHome is a slot of the cluster. Its node runs on the home host, and clones and impostors run on the spare host.
 type slotHome struct {
 	name        string
 	home, spare *seat
-	clock       string       // file with the host's offset
-	cloned      atomic.Int64 // when the host last started another claimant, in Unix seconds
+	clock       string       // the file that sets the clock's offset
+	cloned      atomic.Int64 // when the last clone started, in Unix seconds
 }
 
-// A seat is where one process of a slot runs.
+// seat is the network address, configuration and disk with which one process of a slot runs.
 type seat struct {
 	site        *site
 	slot        *slotHome
@@ -82,11 +85,11 @@ type seat struct {
 	api, admin  string
 	disk        bool // data is a small disk
 	proc        *boot
-	mayEnd      atomic.Bool // the host has made trouble that a boot may give up over before it is ready
-	mustNotJoin atomic.Bool // whoever runs here has no right to the slot
+	mayEnd      atomic.Bool // a fault may cause a boot to exit before it is ready
+	mustNotJoin atomic.Bool // the process is an impostor
 }
 
-// boot is one process.
+// boot is one process of a node, from start to exit.
 type boot struct {
 	processtest.Process
 	seat    *seat
@@ -99,7 +102,7 @@ type boot struct {
 
 const chaosDisk = 128 // MiB for each slot
 
-// newSite writes a world and configurations for n slots, from what claviger sim init writes.
+// newSite creates the network, runs 'claviger sim init', and adapts its configurations for n slots. It starts no node.
 func newSite(dir, bin string, n int, isolated bool) (*site, error) {
 	s := &site{dir: dir, bin: bin, broken: &complaints{first: make(chan struct{})}}
 	var err error
@@ -166,7 +169,7 @@ func (s *site) addSlot(i int) error {
 	return nil
 }
 
-// configure writes the files of a slot: home, clone, and an impostor on another machine, who runs where the clone does.
+// configure writes two configurations for each host of a slot: one with the slot's machine, and one with an impostor's.
 func (s *site) configure(i int) error {
 	slot := s.slots[i]
 	base := "b.yaml"
@@ -263,7 +266,7 @@ func (e *seat) startWith(config string, args ...string) error {
 	b := &boot{seat: e, n: n, started: time.Now()}
 	b.Cmd = exec.Command(filepath.Join(e.site.bin, "clavigerd-sim"), append(args, config)...)
 	b.Cmd.Dir, b.Cmd.Stdout = e.site.dir, io.Discard
-	b.Cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // in plain mode there is nothing else to end it with us
+	b.Cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // plain mode has no PID namespace that would kill it with the runner
 	b.OnLine = func(line string) { b.line(line, log) }
 	b.OnExit = func(err error) {
 		log.Close()
@@ -276,7 +279,7 @@ func (e *seat) startWith(config string, args ...string) error {
 	return nil
 }
 
-// line looks for what must not be in a log, and counts what may be.
+// line saves a line of the node's log, counts expected events, and reports crashes and admitted impostors as violations.
 func (b *boot) line(text string, log io.Writer) {
 	fmt.Fprintln(log, text)
 	s := b.seat.site
@@ -301,13 +304,13 @@ func (b *boot) line(text string, log io.Writer) {
 	}
 }
 
-// saysSuperseded reports whether a boot says that a newer one has its slot. A member finds that out itself. A boot that still joins
-// hears it from the leader.
+// saysSuperseded reports whether the text states that a newer boot has taken the slot. There are two errors for that: a member detects it
+// itself, and a joining node learns it from the leader.
 func saysSuperseded(text string) bool {
 	return strings.Contains(text, node.ErrSuperseded.Error()) || strings.Contains(text, state.ErrSuperseded.Error())
 }
 
-// judge decides whether the process was allowed to end.
+// judge reports a violation unless the test killed the process, or an injected fault explains its exit.
 func (b *boot) judge(err error) {
 	if b.killed.Load() {
 		return
@@ -322,7 +325,7 @@ func (b *boot) judge(err error) {
 	}
 }
 
-// lives reports whether a process of the seat runs, stopped or not.
+// lives reports whether the host has a process, even a suspended one.
 func (e *seat) lives() bool { return e.proc != nil && e.proc.Lives() }
 
 func (e *seat) isReady() bool { return e.lives() && e.proc.ready.Load() }
@@ -339,7 +342,7 @@ func (e *seat) awaitReady(limit time.Duration) error {
 	return fmt.Errorf("%s is not ready after %v:\n%s", e.name, limit, e.proc.Tail())
 }
 
-// kill is kill -9.
+// kill sends SIGKILL to the host's process, if there is one.
 func (e *seat) kill() {
 	if !e.lives() {
 		return
@@ -348,7 +351,7 @@ func (e *seat) kill() {
 	e.proc.Kill()
 }
 
-// stop is a graceful end.
+// stop sends SIGTERM, and kills the process if it has not exited within the limit.
 func (e *seat) stop(limit time.Duration) {
 	if !e.lives() {
 		return
@@ -362,7 +365,7 @@ func (e *seat) stop(limit time.Duration) {
 	}
 }
 
-// freeze and thaw are SIGSTOP and SIGCONT.
+// freeze sends SIGSTOP. resumeNode undoes it.
 func (e *seat) freeze() {
 	if e.lives() && !e.proc.stopped.Swap(true) {
 		_ = e.proc.Cmd.Process.Signal(syscall.SIGSTOP)
@@ -375,7 +378,7 @@ func (e *seat) thaw() {
 	}
 }
 
-// close ends everything.
+// close kills all processes.
 func (s *site) close() {
 	for _, slot := range s.slots {
 		slot.home.kill()
