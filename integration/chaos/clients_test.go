@@ -207,7 +207,10 @@ func (c *caller) release(cl *client.Client) {
 		c.crowd.trail.noteReceipt(reply.Receipt)
 	}
 	record := sha256.Sum256(reply.Receipt.Record)
-	o.value, o.size, o.root, o.record = reply.Receipt.Index, reply.Receipt.TreeSize, reply.Receipt.RootHash.String(), hex.EncodeToString(record[:])
+	o.value = reply.Receipt.Index
+	o.size = reply.Receipt.TreeSize
+	o.root = reply.Receipt.RootHash.String()
+	o.record = hex.EncodeToString(record[:])
 	l.add(o)
 	c.saw(reply.Epoch, 0)
 }
@@ -242,7 +245,9 @@ func (c *caller) read(cl *client.Client) {
 	if !*chaosBlind && (len(second.at) != 1 || first.last != second.last) {
 		return
 	}
-	o.value, o.size, o.root = view.LogSize, view.LogSize, view.LogRoot.String()
+	o.value = view.LogSize
+	o.size = view.LogSize
+	o.root = view.LogRoot.String()
 	l.add(o)
 	c.saw(view.Epoch, view.LogSize)
 }
@@ -259,7 +264,7 @@ func (c *caller) unread(err error) {
 
 // saw reports a violation if this caller sees the epoch or the log size decrease. A size of 0 means unknown.
 func (c *caller) saw(epoch, size uint64) {
-	if epoch < c.epoch || size != 0 && size < c.size {
+	if epoch < c.epoch || (size != 0 && size < c.size) {
 		c.crowd.site.broken.add("client %d saw epoch %d and %d leaves after epoch %d and %d", c.id, epoch, size, c.epoch, c.size)
 	}
 	c.epoch, c.size = epoch, max(size, c.size)

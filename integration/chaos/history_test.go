@@ -164,7 +164,10 @@ func (l *ledger) window(size uint64) error {
 	// is applied twice.
 	over := l.forgotten()
 	rest = slices.DeleteFunc(rest, func(call int64) bool { return call < l.began && call <= over })
-	l.start, l.began, l.done, l.open = size, l.tick(), nil, rest
+	l.start = size
+	l.began = l.tick()
+	l.done = nil
+	l.open = rest
 	clear(l.records)
 	return nil
 }
@@ -238,7 +241,10 @@ func earliestContradiction(ops []chaosOp) string {
 	}
 	for i, later := range sorted {
 		for _, earlier := range sorted[:i] {
-			if !earlier.unknown && earlier.ret < later.call && (position(earlier) > position(later) || later.release && position(earlier) == position(later)) {
+			inSequence := !earlier.unknown && earlier.ret < later.call
+			wentBack := position(earlier) > position(later)
+			reusedLeaf := later.release && position(earlier) == position(later)
+			if inSequence && (wentBack || reusedLeaf) {
 				return fmt.Sprintf("%+v had returned before %+v was called", earlier, later)
 			}
 		}
@@ -302,7 +308,9 @@ func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if err, good := l.window(6), idle < 2 || wait <= chaosLate; (err == nil) != good {
+			err := l.window(6)
+			good := idle < 2 || wait <= chaosLate
+			if (err == nil) != good {
 				t.Errorf("a new leaf after %d quiet windows and %v: got %v, want accepted = %t", idle, wait, err, good)
 			}
 		}
@@ -316,7 +324,8 @@ func TestLedgerAllowsOneLeafForEachRepeat(t *testing.T) {
 	if err := l.window(7); err != nil {
 		t.Fatal(err)
 	}
-	if l.noteRepeats(2); l.window(8) == nil {
+	l.noteRepeats(2)
+	if l.window(8) == nil {
 		t.Error("the checker accepted three leaves for two retries, want an error")
 	}
 }

@@ -187,7 +187,7 @@ func (f *fabric) forward(from, to byte, packet []byte) {
 	if out == nil {
 		return
 	}
-	if w.cut || w.loss > 0 && rand.Float64() < w.loss {
+	if w.cut || (w.loss > 0 && rand.Float64() < w.loss) {
 		f.dropped.Add(1)
 		return
 	}

@@ -296,7 +296,8 @@ func (b *boot) line(text string, log io.Writer) {
 	case b.seat.mustNotJoin.Load() && strings.Contains(text, "admission refused"):
 		s.shown.Add(1)
 	case strings.Contains(text, `msg="the Raft store is stopping after a fatal error"`):
-		if s.filled.Add(1); !strings.Contains(text, syscall.ENOSPC.Error()) {
+		s.filled.Add(1)
+		if !strings.Contains(text, syscall.ENOSPC.Error()) {
 			s.broken.add("boot %d of %s: %s", b.n, b.seat.name, text)
 		}
 	case strings.HasPrefix(text, "panic:"), strings.HasPrefix(text, "fatal error:"), strings.Contains(text, "DATA RACE"), strings.HasPrefix(text, "SIG"):
