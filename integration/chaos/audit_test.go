@@ -25,7 +25,7 @@ import (
 //
 // It reads after each round, long before the trail is full, and a run has no recovery. So no gap can explain a missing line.
 type trailChecker struct {
-	site       *site
+	cluster    *chaosCluster
 	constraint string
 	request    api.AuditRequest // with the cursor
 	lastIndex  uint64
@@ -39,7 +39,7 @@ type trailChecker struct {
 var chaosApprover = governtest.New(1)
 
 // newTrailChecker creates a team, a policy that allows the clients' image, and a grant to read that policy's audit trail.
-func newTrailChecker(ctx context.Context, s *site, cl *client.Client) (*trailChecker, error) {
+func newTrailChecker(ctx context.Context, s *chaosCluster, cl *client.Client) (*trailChecker, error) {
 	ctx, cancel := context.WithTimeout(ctx, chaosHealLimit)
 	defer cancel()
 	if err := createChaosTeam(ctx, s, cl); err != nil {
@@ -49,17 +49,17 @@ func newTrailChecker(ctx context.Context, s *site, cl *client.Client) (*trailChe
 	if err != nil {
 		return nil, err
 	}
-	grant := govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: s.cluster, Epoch: 1, Policy: id, Name: "shop/orders"}
+	grant := govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: s.id, Epoch: 1, Policy: id, Name: "shop/orders"}
 	grant.Expires = time.Now().Add(govern.MaxOpen / 2).Format(time.DateOnly)
 	text, err := grant.Marshal()
 	if err != nil {
 		return nil, err
 	}
 	request := api.AuditRequest{Statement: string(text), Signature: chaosApprover.Sign(govern.Namespace, text), Policy: id}
-	return &trailChecker{site: s, constraint: policy.Governed(id).String(), request: request}, nil
+	return &trailChecker{cluster: s, constraint: policy.Governed(id).String(), request: request}, nil
 }
 
-func createChaosTeam(ctx context.Context, s *site, cl *client.Client) error {
+func createChaosTeam(ctx context.Context, s *chaosCluster, cl *client.Client) error {
 	text, err := os.ReadFile(filepath.Join(s.dir, "operator.key"))
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func createChaosTeam(ctx context.Context, s *site, cl *client.Client) error {
 		return err
 	}
 	team := &api.Team{Name: "shop", Keys: [][]byte{chaosApprover.Wire()}, Policies: 1}
-	statement, err := api.NewAdmin(s.cluster, view.Epoch, view.AdminSequence+1, team)
+	statement, err := api.NewAdmin(s.id, view.Epoch, view.AdminSequence+1, team)
 	if err != nil {
 		return err
 	}
@@ -81,8 +81,8 @@ func createChaosTeam(ctx context.Context, s *site, cl *client.Client) error {
 	return err
 }
 
-func createChaosPolicy(ctx context.Context, s *site, cl *client.Client) (api.ID, error) {
-	creation := govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: s.cluster, Document: &govern.Document{
+func createChaosPolicy(ctx context.Context, s *chaosCluster, cl *client.Client) (api.ID, error) {
+	creation := govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: s.id, Document: &govern.Document{
 		Policy:    "shop/orders",
 		Allow:     []govern.Alternative{{SGX: &govern.SGX{Enclave: fmt.Sprintf("%x", workloadtest.OrdersImage.MREnclave())}}},
 		Approvers: govern.Approvers{Threshold: 1, Keys: []string{chaosApprover.Text()}},
@@ -123,7 +123,7 @@ func (c *trailChecker) checkReceipts() error {
 // readNewLines returns the lines after the cursor, by the index of their leaves. Each call asks the next node.
 func (c *trailChecker) readNewLines() (map[uint64]api.AuditLine, error) {
 	c.checks++
-	cl, err := c.site.clientOf("shop-inspector", workloadtest.OrdersImage, c.site.slots[c.checks%len(c.site.slots)].home.api)
+	cl, err := c.cluster.clientOf("shop-inspector", workloadtest.OrdersImage, c.cluster.slots[c.checks%len(c.cluster.slots)].home.api)
 	if err != nil {
 		return nil, err
 	}

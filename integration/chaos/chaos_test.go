@@ -52,7 +52,7 @@ func TestMain(m *testing.M) {
 	case "probe":
 		os.Exit(chaosProbe())
 	default:
-		os.Exit(chaosMain(mode == "full"))
+		os.Exit(runnerMain(mode == "full"))
 	}
 }
 
@@ -89,11 +89,11 @@ func TestProcessChaos(t *testing.T) {
 	mode := "full"
 	if *chaosPlain {
 		mode = "plain"
-	} else if err := chaosCanIsolate(); err != nil {
+	} else if err := checkIsolation(); err != nil {
 		fmt.Printf("chaos: no namespaces here: %v\n", err)
 		mode = "plain"
 	}
-	if err := chaosRun(ctx, mode, dir, bin); err != nil {
+	if err := superviseRunner(ctx, mode, dir, bin); err != nil {
 		t.Fatalf("%v; logs and data are in %s", err, keep())
 	}
 }
@@ -122,11 +122,11 @@ func chaosDir(t *testing.T) (dir string, keep func() string) {
 	return dir, func() string { kept = true; return dir }
 }
 
-// chaosRun starts the runner, and copies its output until it exits or ctx ends.
-func chaosRun(ctx context.Context, mode, dir, bin string) error {
+// superviseRunner starts the runner, and copies its output until it exits or ctx ends.
+func superviseRunner(ctx context.Context, mode, dir, bin string) error {
 	runtime.LockOSThread() // Pdeathsig kills the child when this thread exits
 	defer runtime.UnlockOSThread()
-	cmd := chaosSelf(mode)
+	cmd := runnerCommand(mode)
 	cmd.Env = append(cmd.Env, chaosBinEnv+"="+bin, chaosDirEnv+"="+dir)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -146,8 +146,8 @@ func chaosRun(ctx context.Context, mode, dir, bin string) error {
 	return nil
 }
 
-// chaosSelf returns the command that starts this test binary as the runner.
-func chaosSelf(mode string) *exec.Cmd {
+// runnerCommand returns the command that starts this test binary as the runner.
+func runnerCommand(mode string) *exec.Cmd {
 	cmd := exec.Command("/proc/self/exe",
 		fmt.Sprint("-chaos.minutes=", *chaosMinutes), fmt.Sprint("-chaos.seed=", *chaosSeed), fmt.Sprint("-chaos.nodes=", *chaosNodes),
 		"-chaos.only="+*chaosOnly, fmt.Sprint("-chaos.blind=", *chaosBlind))
@@ -161,14 +161,14 @@ func chaosSelf(mode string) *exec.Cmd {
 	return cmd
 }
 
-// chaosCanIsolate returns an error unless this machine lets the runner create namespaces, a TUN device and a small disk.
-func chaosCanIsolate() error {
+// checkIsolation returns an error unless this machine lets the runner create namespaces, a TUN device and a small disk.
+func checkIsolation() error {
 	if _, err := exec.LookPath("ip"); err != nil {
 		return err
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd := chaosSelf("probe")
+	cmd := runnerCommand("probe")
 	cmd.Env = append(cmd.Env, chaosDirEnv+"="+os.TempDir())
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)

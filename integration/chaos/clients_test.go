@@ -23,48 +23,48 @@ import (
 // This file has the clients of a chaos run. Callers request keys and read the size of the transparency log, and record each operation in
 // the history. Intruders request keys that they must not get. doc.go defines the other terms.
 
-// crowd is all clients of a run.
-type crowd struct {
-	site   *site
-	ledger *ledger
-	trail  *trailChecker
-	gaps   *gaps
-	gate   sync.RWMutex // callers hold it for reading during a call, so locking it pauses them
-	image  sim.Image
-	wg     sync.WaitGroup
-	cancel context.CancelFunc
-	ctx    context.Context
+// clientPool is all clients of a run.
+type clientPool struct {
+	cluster *chaosCluster
+	history *clientHistory
+	trail   *trailChecker
+	gaps    *gapMeter
+	gate    sync.RWMutex // callers hold it for reading during a call, so locking it pauses them
+	image   sim.Image
+	wg      sync.WaitGroup
+	cancel  context.CancelFunc
+	ctx     context.Context
 }
 
 const (
-	chaosCallers = 8
-	chaosNames   = 16                      // distinct keys that are asked for
-	chaosCall    = 2500 * time.Millisecond // limit of one call
-	chaosAttempt = 1500 * time.Millisecond
+	chaosCallers   = 8
+	chaosNames     = 16                      // distinct keys that are asked for
+	callTimeout    = 2500 * time.Millisecond // limit of one call
+	attemptTimeout = 1500 * time.Millisecond
 )
 
 // clientOf returns a client of these endpoints that runs in the image on a simulated machine.
-func (s *site) clientOf(machine string, image sim.Image, endpoints ...string) (*client.Client, error) {
+func (s *chaosCluster) clientOf(machine string, image sim.Image, endpoints ...string) (*client.Client, error) {
 	evidence, err := workloadtest.NewAttester(s.world, machine, image, *chaosQuote)
 	if err != nil {
 		return nil, err
 	}
-	return client.New(client.Config{ClusterID: s.cluster, Endpoints: endpoints, Root: s.world.Root(), Attest: evidence,
-		AttemptTimeout: chaosAttempt, Reattest: 20 * time.Second})
+	return client.New(client.Config{ClusterID: s.id, Endpoints: endpoints, Root: s.world.Root(), Attest: evidence,
+		AttemptTimeout: attemptTimeout, Reattest: 20 * time.Second})
 }
 
 // caller is one goroutine's clients: one that knows every node, and one for each node.
 type caller struct {
-	crowd   *crowd
+	pool    *clientPool
 	id      int
 	clients []*client.Client
 	epoch   uint64 // the latest that it has seen
 	size    uint64 // the largest log size that it has seen
 }
 
-// gather starts the callers and three intruders: a debug build, another version, and another platform.
-func gather(s *site, g *gaps) (*crowd, error) {
-	c := &crowd{site: s, gaps: g, image: workloadtest.OrdersImage}
+// startClients starts the callers and three intruders: a debug build, another version, and another platform.
+func startClients(s *chaosCluster, g *gapMeter) (*clientPool, error) {
+	c := &clientPool{cluster: s, gaps: g, image: workloadtest.OrdersImage}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	first, err := c.newCaller(0, workloadtest.OrdersImage)
 	if err != nil {
@@ -77,14 +77,14 @@ func gather(s *site, g *gaps) (*crowd, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.ledger = newLedger(view.LogSize)
-	g.pause() // the time before the first request is no outage
+	c.history = newClientHistory(view.LogSize)
+	g.resetGap() // the time before the first request is no outage
 	for id := range chaosCallers {
 		caller, err := c.newCaller(id, workloadtest.OrdersImage)
 		if err != nil {
 			return nil, err
 		}
-		c.wg.Go(caller.run)
+		c.wg.Go(caller.runCaller)
 	}
 	for i, image := range []sim.Image{
 		{Kind: enclave.SGX, Name: "orders", Version: "1", Signer: "shop", ProdID: 7, SVN: 1, Debug: true},
@@ -95,15 +95,15 @@ func gather(s *site, g *gaps) (*crowd, error) {
 		if err != nil {
 			return nil, err
 		}
-		c.wg.Go(caller.intrude)
+		c.wg.Go(caller.runIntruder)
 	}
 	return c, nil
 }
 
-func (c *crowd) newCaller(id int, image sim.Image) (*caller, error) {
-	out := &caller{crowd: c, id: id}
+func (c *clientPool) newCaller(id int, image sim.Image) (*caller, error) {
+	out := &caller{pool: c, id: id}
 	var all []string
-	for _, slot := range c.site.slots {
+	for _, slot := range c.cluster.slots {
 		all = append(all, slot.home.api)
 	}
 	lists := [][]string{all}
@@ -111,7 +111,7 @@ func (c *crowd) newCaller(id int, image sim.Image) (*caller, error) {
 		lists = append(lists, []string{e})
 	}
 	for _, endpoints := range lists {
-		cl, err := c.site.clientOf(fmt.Sprint("shop-", id), image, endpoints...)
+		cl, err := c.cluster.clientOf(fmt.Sprint("shop-", id), image, endpoints...)
 		if err != nil {
 			return nil, err
 		}
@@ -120,29 +120,29 @@ func (c *crowd) newCaller(id int, image sim.Image) (*caller, error) {
 	return out, nil
 }
 
-// disperse stops the clients, and waits for them.
-func (c *crowd) disperse() {
+// stopClients stops the clients, and waits for them.
+func (c *clientPool) stopClients() {
 	c.cancel()
 	c.wg.Wait()
 }
 
-// pick returns the client of all nodes half of the time, and otherwise the client of one random node.
-func (c *caller) pick() *client.Client {
+// pickClient returns the client of all nodes half of the time, and otherwise the client of one random node.
+func (c *caller) pickClient() *client.Client {
 	if rand.IntN(2) == 0 {
 		return c.clients[0]
 	}
 	return c.clients[1+rand.IntN(len(c.clients)-1)]
 }
 
-func (c *caller) run() {
-	for c.crowd.ctx.Err() == nil {
-		c.crowd.gate.RLock()
+func (c *caller) runCaller() {
+	for c.pool.ctx.Err() == nil {
+		c.pool.gate.RLock()
 		if rand.IntN(3) == 0 {
-			c.read(c.pick())
+			c.readLogSize(c.pickClient())
 		} else {
-			c.release(c.pick())
+			c.requestKey(c.pickClient())
 		}
-		c.crowd.gate.RUnlock()
+		c.pool.gate.RUnlock()
 		time.Sleep(time.Duration(5+rand.IntN(40)) * time.Millisecond)
 	}
 	for _, cl := range c.clients {
@@ -150,96 +150,96 @@ func (c *caller) run() {
 	}
 }
 
-// sent records when each attempt of a call obtained its connection. An attempt cannot take effect before that.
-type sent struct {
+// attemptTrace records when each attempt of a call obtained its connection. An attempt cannot take effect before that.
+type attemptTrace struct {
 	mu   sync.Mutex
 	at   []int64 // one tick for each attempt
 	last string  // the node's address in the last attempt
 }
 
-// trace returns a context that records the attempts of a call.
-func (l *ledger) trace(ctx context.Context) (context.Context, *sent) {
-	s := &sent{}
+// traceAttempts returns a context that records the attempts of a call.
+func (l *clientHistory) traceAttempts(ctx context.Context) (context.Context, *attemptTrace) {
+	s := &attemptTrace{}
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.at = append(s.at, l.tick())
+		s.at = append(s.at, l.nextTick())
 		s.last = info.Conn.RemoteAddr().String()
 	}}), s
 }
 
 // pickConstraint returns the run's policy half of the time, and otherwise the constraint of the same image.
-func (c *crowd) pickConstraint() string {
+func (c *clientPool) pickConstraint() string {
 	if rand.IntN(2) == 0 {
 		return c.trail.constraint
 	}
 	return c.image.Constraint()
 }
 
-// release requests a random key, and records the outcome in the history.
-func (c *caller) release(cl *client.Client) {
-	l := c.crowd.ledger
+// requestKey requests a random key, and records the outcome in the history.
+func (c *caller) requestKey(cl *client.Client) {
+	l := c.pool.history
 	name := fmt.Sprint("key-", rand.IntN(chaosNames))
-	ctx, cancel := context.WithTimeout(c.crowd.ctx, chaosCall)
+	ctx, cancel := context.WithTimeout(c.pool.ctx, callTimeout)
 	defer cancel()
-	ctx, sent := l.trace(ctx)
-	o := chaosOp{client: c.id, release: true, call: l.tick()}
-	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.crowd.pickConstraint(), Name: name, Purpose: "aes-256"})
-	o.ret = l.tick()
+	ctx, sent := l.traceAttempts(ctx)
+	o := chaosOp{client: c.id, release: true, call: l.nextTick()}
+	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: name, Purpose: "aes-256"})
+	o.ret = l.nextTick()
 	sent.mu.Lock()
 	defer sent.mu.Unlock()
 	if err != nil {
-		if !c.tolerable(err) {
-			c.crowd.site.broken.add("client %d: %v", c.id, err)
+		if !c.isTolerable(err) {
+			c.pool.cluster.violations.reportf("client %d: %v", c.id, err)
 		}
-		l.attempts(sent.at) // each of them may have appended a leaf
-		c.crowd.gaps.failed()
+		l.recordOpenAttempts(sent.at) // each of them may have appended a leaf
+		c.pool.gaps.recordFailure()
 		return
 	}
-	l.attempts(sent.at[:len(sent.at)-1])
-	c.crowd.gaps.served()
+	l.recordOpenAttempts(sent.at[:len(sent.at)-1])
+	c.pool.gaps.recordRelease()
 	raw := key.Reveal()
 	hash := sha256.Sum256(raw)
 	clear(raw)
 	key.Destroy()
-	l.key(reply.Constraint+" "+name, hex.EncodeToString(hash[:]))
-	if reply.Constraint == c.crowd.trail.constraint {
-		c.crowd.trail.noteReceipt(reply.Receipt)
+	l.recordKey(reply.Constraint+" "+name, hex.EncodeToString(hash[:]))
+	if reply.Constraint == c.pool.trail.constraint {
+		c.pool.trail.noteReceipt(reply.Receipt)
 	}
 	record := sha256.Sum256(reply.Receipt.Record)
 	o.value = reply.Receipt.Index
 	o.size = reply.Receipt.TreeSize
 	o.root = reply.Receipt.RootHash.String()
 	o.record = hex.EncodeToString(record[:])
-	l.add(o)
-	c.saw(reply.Epoch, 0)
+	l.recordOperation(o)
+	c.checkMonotonic(reply.Epoch, 0)
 }
 
-// tolerable reports whether faults can explain an error. They cannot explain a response that fails verification.
-func (c *caller) tolerable(err error) bool { return !errors.Is(err, client.ErrReply) }
+// isTolerable reports whether faults can explain an error. They cannot explain a response that fails verification.
+func (c *caller) isTolerable(err error) bool { return !errors.Is(err, client.ErrReply) }
 
-// read reads the current size of the log, and records it in the history. A node reports the size from its local state, which may be stale.
+// readLogSize reads the current size of the log, and records it in the history. A node reports the size from its local state, which may be stale.
 // So the caller first requests a public key, which makes the node catch up with all acknowledged writes. The read counts only if both
 // responses come from the same node.
-func (c *caller) read(cl *client.Client) {
-	l := c.crowd.ledger
-	ctx, cancel := context.WithTimeout(c.crowd.ctx, chaosCall)
+func (c *caller) readLogSize(cl *client.Client) {
+	l := c.pool.history
+	ctx, cancel := context.WithTimeout(c.pool.ctx, callTimeout)
 	defer cancel()
-	o := chaosOp{client: c.id, call: l.tick()}
-	barrier, first := l.trace(ctx)
+	o := chaosOp{client: c.id, call: l.nextTick()}
+	barrier, first := l.traceAttempts(ctx)
 	if !*chaosBlind {
-		public, err := cl.PublicKey(barrier, api.PublicKeyRequest{Constraint: c.crowd.image.Constraint(), Name: "mail", Purpose: "x25519"})
+		public, err := cl.PublicKey(barrier, api.PublicKeyRequest{Constraint: c.pool.image.Constraint(), Name: "mail", Purpose: "x25519"})
 		if err != nil {
-			c.unread(err)
+			c.recordFailedRead(err)
 			return
 		}
-		l.key("public", hex.EncodeToString(public.PublicKey))
+		l.recordKey("public", hex.EncodeToString(public.PublicKey))
 	}
-	look, second := l.trace(ctx)
+	look, second := l.traceAttempts(ctx)
 	view, err := cl.Cluster(look)
-	o.ret = l.tick()
+	o.ret = l.nextTick()
 	if err != nil {
-		c.unread(err)
+		c.recordFailedRead(err)
 		return
 	}
 	if !*chaosBlind && (len(second.at) != 1 || first.last != second.last) {
@@ -248,39 +248,39 @@ func (c *caller) read(cl *client.Client) {
 	o.value = view.LogSize
 	o.size = view.LogSize
 	o.root = view.LogRoot.String()
-	l.add(o)
-	c.saw(view.Epoch, view.LogSize)
+	l.recordOperation(o)
+	c.checkMonotonic(view.Epoch, view.LogSize)
 }
 
-func (c *caller) unread(err error) {
-	if !c.tolerable(err) {
-		c.crowd.site.broken.add("client %d: %v", c.id, err)
+func (c *caller) recordFailedRead(err error) {
+	if !c.isTolerable(err) {
+		c.pool.cluster.violations.reportf("client %d: %v", c.id, err)
 	}
-	l := c.crowd.ledger
+	l := c.pool.history
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failed++
 }
 
-// saw reports a violation if this caller sees the epoch or the log size decrease. A size of 0 means unknown.
-func (c *caller) saw(epoch, size uint64) {
+// checkMonotonic reports a violation if this caller sees the epoch or the log size decrease. A size of 0 means unknown.
+func (c *caller) checkMonotonic(epoch, size uint64) {
 	if epoch < c.epoch || (size != 0 && size < c.size) {
-		c.crowd.site.broken.add("client %d saw epoch %d and %d leaves after epoch %d and %d", c.id, epoch, size, c.epoch, c.size)
+		c.pool.cluster.violations.reportf("client %d saw epoch %d and %d leaves after epoch %d and %d", c.id, epoch, size, c.epoch, c.size)
 	}
 	c.epoch, c.size = epoch, max(size, c.size)
 }
 
-// intrude keeps requesting another image's key, and reports a violation if it ever gets it.
-func (c *caller) intrude() {
-	l := c.crowd.ledger
-	for c.crowd.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(c.crowd.ctx, chaosCall)
-		_, _, err := c.pick().Key(ctx, api.KeyRequest{Constraint: c.crowd.pickConstraint(), Name: "key-0", Purpose: "aes-256"})
+// runIntruder keeps requesting another image's key, and reports a violation if it ever gets it.
+func (c *caller) runIntruder() {
+	l := c.pool.history
+	for c.pool.ctx.Err() == nil {
+		ctx, cancel := context.WithTimeout(c.pool.ctx, callTimeout)
+		_, _, err := c.pickClient().Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: "key-0", Purpose: "aes-256"})
 		cancel()
 		p, refused := errors.AsType[*api.Problem](err)
 		switch {
 		case err == nil:
-			c.crowd.site.broken.add("intruder %d got the key", c.id)
+			c.pool.cluster.violations.reportf("intruder %d got the key", c.id)
 		case refused && (p.Code == api.CodePolicyDenied || p.Code == api.CodeEvidenceRefused):
 			l.mu.Lock()
 			l.refused++
@@ -293,32 +293,32 @@ func (c *caller) intrude() {
 	}
 }
 
-// barrier pauses the callers, and checks the history and the receipts since the previous call. It also runs inspect during the pause.
-func (c *crowd) barrier(look func() error) error {
-	c.gaps.pause()
+// pauseAndCheck pauses the callers, and checks the history and the receipts since the previous call. It also runs inspect during the pause.
+func (c *clientPool) pauseAndCheck(inspect func() error) error {
+	c.gaps.resetGap()
 	c.gate.Lock()
 	defer c.gate.Unlock()
-	defer c.gaps.pause()
+	defer c.gaps.resetGap()
 	size, err := c.sizeNow(30 * time.Second)
 	if err != nil {
 		return err
 	}
-	repeats, err := c.site.countInLogs("repeating a release whose outcome is unknown")
+	repeats, err := c.cluster.countInLogs("repeating a release whose outcome is unknown")
 	if err != nil {
 		return err
 	}
-	c.ledger.noteRepeats(repeats)
-	if err := c.ledger.window(size); err != nil {
+	c.history.noteRepeats(repeats)
+	if err := c.history.checkWindow(size); err != nil {
 		return err
 	}
-	if err := look(); err != nil {
+	if err := inspect(); err != nil {
 		return err
 	}
 	return c.trail.checkReceipts()
 }
 
 // sizeNow reads the size of the log, with a caller of its own.
-func (c *crowd) sizeNow(limit time.Duration) (uint64, error) {
+func (c *clientPool) sizeNow(limit time.Duration) (uint64, error) {
 	caller, err := c.newCaller(99, workloadtest.OrdersImage)
 	if err != nil {
 		return 0, err
@@ -329,7 +329,7 @@ func (c *crowd) sizeNow(limit time.Duration) (uint64, error) {
 		}
 	}()
 	for end := time.Now().Add(limit); time.Now().Before(end); {
-		caller.read(caller.clients[0])
+		caller.readLogSize(caller.clients[0])
 		if caller.size != 0 {
 			return caller.size, nil
 		}

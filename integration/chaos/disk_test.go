@@ -13,8 +13,8 @@ import (
 
 // This file has the operations on the nodes' data directories that disk faults use. doc.go defines the terms.
 
-// empty removes the contents of a directory. It keeps the directory itself, which may be a mount point.
-func empty(dir string) error {
+// emptyDir removes the contents of a directory. It keeps the directory itself, which may be a mount point.
+func emptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func copyData(to, from string) error {
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
 	}
-	if err := empty(to); err != nil {
+	if err := emptyDir(to); err != nil {
 		return err
 	}
 	return filepath.WalkDir(from, func(name string, d fs.DirEntry, err error) error {
@@ -58,7 +58,7 @@ func copyData(to, from string) error {
 // chaosFiller is the name of the file that fills a disk.
 const chaosFiller = "filler"
 
-func (e *seat) fillDisk() error {
+func (e *nodeHost) fillDisk() error {
 	f, err := os.Create(filepath.Join(e.data, chaosFiller))
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func (e *seat) fillDisk() error {
 	return nil
 }
 
-func (e *seat) freeDisk() error {
+func (e *nodeHost) freeDisk() error {
 	err := os.Remove(filepath.Join(e.data, chaosFiller))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -83,8 +83,8 @@ func (e *seat) freeDisk() error {
 	return err
 }
 
-// tidy empties a stopped node's disk if at least half of it is used, as an operator would prune old archives.
-func (e *seat) tidy() error {
+// pruneDisk empties a stopped node's disk if at least half of it is used, as an operator would prune old archives.
+func (e *nodeHost) pruneDisk() error {
 	if _, err := os.Stat(filepath.Join(e.data, chaosFiller)); !e.disk || err == nil {
 		return nil // the disk has no size limit, or is full on purpose
 	}
@@ -92,5 +92,5 @@ func (e *seat) tidy() error {
 	if err := syscall.Statfs(e.data, &st); err != nil || st.Bavail > st.Blocks/2 {
 		return err
 	}
-	return empty(e.data)
+	return emptyDir(e.data)
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// gaps measures gaps, the periods in which no client gets a key. It attributes each gap to the fault that began last.
-type gaps struct {
+// gapMeter measures gaps, the periods in which no client gets a key. It attributes each gap to the fault that began last.
+type gapMeter struct {
 	mu      sync.Mutex
 	last    time.Time                  // of the last key release, or of the end of a pause
 	kind    string                     // of the current fault
@@ -22,15 +22,15 @@ type gaps struct {
 	steady  time.Duration // longest in tolerated rounds
 }
 
-// wildly is appended to the kind of a fault in a wild round, in which the cluster need not stay available.
-const wildly = " (wild)"
+// wildSuffix is appended to the kind of a fault in a wild round, in which the cluster need not stay available.
+const wildSuffix = " (wild)"
 
-func newGaps() *gaps {
-	return &gaps{byKind: map[string][]time.Duration{}, last: time.Now()}
+func newGapMeter() *gapMeter {
+	return &gapMeter{byKind: map[string][]time.Duration{}, last: time.Now()}
 }
 
-// measure updates the maxima with the time since the last key release. The caller holds mu.
-func (g *gaps) measure() {
+// updateLongest updates the maxima with the time since the last key release. The caller holds mu.
+func (g *gapMeter) updateLongest() {
 	gap := time.Since(g.last)
 	if g.kind == "" {
 		return
@@ -39,26 +39,26 @@ func (g *gaps) measure() {
 	if gap > g.longest {
 		g.longest, g.worst = gap, g.kind
 	}
-	if !strings.HasSuffix(g.kind, wildly) {
+	if !strings.HasSuffix(g.kind, wildSuffix) {
 		g.steady = max(g.steady, gap)
 	}
 }
 
-func (g *gaps) served() {
+func (g *gapMeter) recordRelease() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.measure()
+	g.updateLongest()
 	g.last = time.Now()
 }
 
-func (g *gaps) failed() {
+func (g *gapMeter) recordFailure() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.measure()
+	g.updateLongest()
 }
 
-// fault stores the longest gap of the previous fault, and starts measuring for a new one.
-func (g *gaps) fault(kind string) {
+// beginFault stores the longest gap of the previous fault, and starts measuring for a new one.
+func (g *gapMeter) beginFault(kind string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.kind != "" {
@@ -67,27 +67,27 @@ func (g *gaps) fault(kind string) {
 	g.kind, g.current = kind, 0
 }
 
-// pause restarts the current gap, so that the time in which the test pauses the clients does not count.
-func (g *gaps) pause() {
+// resetGap restarts the current gap, so that the time in which the test pauses the clients does not count.
+func (g *gapMeter) resetGap() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.last = time.Now()
 }
 
-func (g *gaps) tolerated() time.Duration {
+func (g *gapMeter) longestTolerated() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.steady
 }
 
-func (g *gaps) since() time.Time {
+func (g *gapMeter) lastRelease() time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.last
 }
 
-// spread formats the median, the maximum and the number of the durations.
-func spread(list []time.Duration) string {
+// formatDurations formats the median, the maximum and the number of the durations.
+func formatDurations(list []time.Duration) string {
 	if len(list) == 0 {
 		return "none"
 	}

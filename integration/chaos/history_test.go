@@ -53,138 +53,138 @@ func counterModel(start uint64) porcupine.Model {
 	}
 }
 
-// ledger holds the operations of the current window, and the values that must stay consistent throughout the run.
-type ledger struct {
+// clientHistory holds the operations of the current window, and the values that must stay consistent throughout the run.
+type clientHistory struct {
 	ticks atomic.Int64
 
-	mu      sync.Mutex
-	start   uint64    // size of the log when the window began
-	began   int64     // the tick at which the window began
-	over    int64     // see lastExpiredTick
-	repeats int       // see noteRepeats
-	done    []chaosOp // operations that got a response
-	open    []int64   // start ticks of the open attempts
-	sent    []mark    // when attempts were noted, in order
-	now     func() time.Time
-	roots   map[uint64]string // by size
-	records map[uint64]string // by index, of this window
-	keys    map[string]string // by request
-	faults  []string
+	mu              sync.Mutex
+	start           uint64     // size of the log when the window began
+	began           int64      // the tick at which the window began
+	expired         int64      // see lastExpiredTick
+	repeats         int        // see noteRepeats
+	done            []chaosOp  // operations that got a response
+	open            []int64    // start ticks of the open attempts
+	sent            []tickTime // when attempts were noted, in order
+	now             func() time.Time
+	roots           map[uint64]string // by size
+	records         map[uint64]string // by index, of this window
+	keys            map[string]string // by request
+	inconsistencies []string
 
-	releases, reads, unknown, ghosts, refused, failed, windows int
+	releases, reads, unknown, tookEffect, refused, failed, windows int
 }
 
-// mark relates a tick to the wall clock.
-type mark struct {
+// tickTime relates a tick to the wall clock.
+type tickTime struct {
 	tick int64
 	at   time.Time
 }
 
-// chaosLate is how long a request may still arrive after its client has given up. TCP's backoff can delay a retransmission by as long as
+// maxRequestDelay is how long a request may still arrive after its client has given up. TCP's backoff can delay a retransmission by as long as
 // the partition lasted, and the next partition may drop that one too.
-const chaosLate = 30 * time.Second
+const maxRequestDelay = 30 * time.Second
 
-func newLedger(start uint64) *ledger {
-	return &ledger{now: time.Now, start: start, roots: map[uint64]string{}, records: map[uint64]string{}, keys: map[string]string{}}
+func newClientHistory(start uint64) *clientHistory {
+	return &clientHistory{now: time.Now, start: start, roots: map[uint64]string{}, records: map[uint64]string{}, keys: map[string]string{}}
 }
 
-func (l *ledger) tick() int64 { return l.ticks.Add(1) }
+func (l *clientHistory) nextTick() int64 { return l.ticks.Add(1) }
 
-// attempts records the start ticks of requests that got no response.
-func (l *ledger) attempts(sent []int64) {
+// recordOpenAttempts records the start ticks of requests that got no response.
+func (l *clientHistory) recordOpenAttempts(sent []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.open = append(l.open, sent...)
-	l.sent = append(l.sent, mark{l.ticks.Load(), l.now()})
+	l.sent = append(l.sent, tickTime{l.ticks.Load(), l.now()})
 	l.unknown += len(sent)
 }
 
 // noteRepeats takes the total number of releases that nodes have retried internally. Each new retry is an open attempt, which may have
 // begun at any time in this window.
-func (l *ledger) noteRepeats(total int) {
+func (l *clientHistory) noteRepeats(total int) {
 	l.mu.Lock()
 	added := slices.Repeat([]int64{l.began}, total-l.repeats)
 	l.repeats = total
 	l.mu.Unlock()
-	l.attempts(added)
+	l.recordOpenAttempts(added)
 }
 
-// add records a call that got a response, and compares its receipt and root with earlier ones.
-func (l *ledger) add(o chaosOp) {
+// recordOperation records a call that got a response, and compares its receipt and root with earlier ones.
+func (l *clientHistory) recordOperation(o chaosOp) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.done = append(l.done, o)
 	if o.release {
 		l.releases++
 		if o.size <= o.value {
-			l.faults = append(l.faults, fmt.Sprintf("a receipt for leaf %d of a tree of %d", o.value, o.size))
+			l.inconsistencies = append(l.inconsistencies, fmt.Sprintf("a receipt for leaf %d of a tree of %d", o.value, o.size))
 		}
-		l.same(l.records, o.value, o.record, "two receipts for leaf %d differ")
+		l.requireSame(l.records, o.value, o.record, "two receipts for leaf %d differ")
 	} else {
 		l.reads++
 	}
-	l.same(l.roots, o.size, o.root, "two roots for a log of %d leaves")
+	l.requireSame(l.roots, o.size, o.root, "two roots for a log of %d leaves")
 }
 
-func (l *ledger) same(known map[uint64]string, at uint64, value, complaint string) {
+func (l *clientHistory) requireSame(known map[uint64]string, at uint64, value, complaint string) {
 	if old, ok := known[at]; ok && old != value {
-		l.faults = append(l.faults, fmt.Sprintf(complaint, at))
+		l.inconsistencies = append(l.inconsistencies, fmt.Sprintf(complaint, at))
 	}
 	known[at] = value
 }
 
-// key records the hash of a key. The same request must always yield the same key.
-func (l *ledger) key(request, hash string) {
+// recordKey records the hash of a key. The same request must always yield the same key.
+func (l *clientHistory) recordKey(request, hash string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if old, ok := l.keys[request]; ok && old != hash {
-		l.faults = append(l.faults, fmt.Sprintf("%s: two keys for one request", request))
+		l.inconsistencies = append(l.inconsistencies, fmt.Sprintf("%s: two keys for one request", request))
 	}
 	l.keys[request] = hash
 }
 
-// window checks the current window, and starts the next. The clients must be paused, and size must come from a fresh read. Later leaves
+// checkWindow checks the current window, and starts the next. The clients must be paused, and size must come from a fresh read. Later leaves
 // belong to the next window, so the windows together cover the whole history.
-func (l *ledger) window(size uint64) error {
+func (l *clientHistory) checkWindow(size uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.faults) > 0 {
-		return fmt.Errorf("%q", l.faults)
+	if len(l.inconsistencies) > 0 {
+		return fmt.Errorf("%q", l.inconsistencies)
 	}
-	ops, rest, err := complete(l.start, size, l.done, l.open)
+	ops, rest, err := assignOpenAttempts(l.start, size, l.done, l.open)
 	if err != nil {
 		return err
 	}
-	l.ghosts += len(l.open) - len(rest)
+	l.tookEffect += len(l.open) - len(rest)
 	l.windows++
 	if err := checkCounter(l.start, ops); err != nil {
 		return err
 	}
 	// Drop the open attempts of earlier windows that are too old to take effect. Otherwise they could hide a real error, such as an entry that
 	// is applied twice.
-	over := l.forgotten()
+	over := l.lastExpiredTick()
 	rest = slices.DeleteFunc(rest, func(call int64) bool { return call < l.began && call <= over })
 	l.start = size
-	l.began = l.tick()
+	l.began = l.nextTick()
 	l.done = nil
 	l.open = rest
 	clear(l.records)
 	return nil
 }
 
-// forgotten returns the last tick that is older than chaosLate.
-func (l *ledger) forgotten() (tick int64) {
-	for len(l.sent) > 0 && l.now().Sub(l.sent[0].at) > chaosLate {
+// lastExpiredTick returns the last tick that is older than maxRequestDelay.
+func (l *clientHistory) lastExpiredTick() (tick int64) {
+	for len(l.sent) > 0 && l.now().Sub(l.sent[0].at) > maxRequestDelay {
 		tick = l.sent[0].tick
 		l.sent = l.sent[1:]
 	}
-	l.over = max(l.over, tick)
-	return l.over
+	l.expired = max(l.expired, tick)
+	return l.expired
 }
 
-// complete assigns an open attempt to each leaf that has no acknowledged release. It returns the completed history and the unused attempts.
+// assignOpenAttempts assigns an open attempt to each leaf that has no acknowledged release. It returns the completed history and the unused attempts.
 // The lowest leaf gets the earliest attempt. If any assignment is linearizable, this one is, because lower leaves were appended earlier.
-func complete(start, size uint64, done []chaosOp, open []int64) (ops []chaosOp, rest []int64, err error) {
+func assignOpenAttempts(start, size uint64, done []chaosOp, open []int64) (ops []chaosOp, rest []int64, err error) {
 	owned := map[uint64]bool{}
 	for _, o := range done {
 		switch {
@@ -201,7 +201,7 @@ func complete(start, size uint64, done []chaosOp, open []int64) (ops []chaosOp, 
 			continue
 		}
 		if len(rest) == 0 {
-			return nil, nil, fmt.Errorf("leaf %d was taken, and no call without an outcome is left that might have", at)
+			return nil, nil, fmt.Errorf("leaf %d belongs to no acknowledged release and to no open attempt", at)
 		}
 		ops = append(ops, chaosOp{release: true, unknown: true, call: rest[0], value: at})
 		rest = rest[1:]
@@ -255,10 +255,10 @@ func earliestContradiction(ops []chaosOp) string {
 // TestCounterHistories checks that the history checker accepts linearizable histories and rejects others. Each log starts with 10 leaves.
 func TestCounterHistories(t *testing.T) {
 	t.Parallel()
-	w := func(call, ret int64, index uint64) chaosOp {
+	release := func(call, ret int64, index uint64) chaosOp {
 		return chaosOp{release: true, call: call, ret: ret, value: index, size: index + 1}
 	}
-	r := func(call, ret int64, size uint64) chaosOp {
+	read := func(call, ret int64, size uint64) chaosOp {
 		return chaosOp{call: call, ret: ret, value: size, size: size}
 	}
 	for name, tc := range map[string]struct {
@@ -268,22 +268,22 @@ func TestCounterHistories(t *testing.T) {
 		good bool
 	}{
 		"nothing":                          {10, nil, nil, true},
-		"one after the other":              {12, []chaosOp{w(1, 2, 10), r(3, 4, 11), w(5, 6, 11), r(7, 8, 12)}, nil, true},
-		"at once, in any order":            {12, []chaosOp{w(1, 4, 11), w(2, 3, 10)}, nil, true},
-		"a stale read":                     {11, []chaosOp{w(1, 2, 10), r(3, 4, 10)}, nil, false},
-		"reads that go back":               {11, []chaosOp{w(1, 8, 10), r(2, 3, 11), r(4, 5, 10)}, nil, false},
-		"a leaf before an older one":       {12, []chaosOp{w(1, 2, 11), w(3, 4, 10)}, nil, false},
-		"one leaf twice":                   {11, []chaosOp{w(1, 2, 10), w(3, 4, 10)}, nil, false},
-		"a leaf that was lost":             {11, []chaosOp{w(1, 2, 10), w(3, 4, 11)}, nil, false},
-		"a leaf below the window":          {11, []chaosOp{w(1, 2, 9), w(3, 4, 10)}, nil, false},
-		"an outcome that nobody knows":     {12, []chaosOp{w(5, 6, 11), r(7, 8, 12)}, []int64{1}, true},
-		"it happened late":                 {12, []chaosOp{w(5, 6, 10), r(7, 8, 11), r(9, 10, 12)}, []int64{1}, true},
-		"it never happened":                {11, []chaosOp{w(5, 6, 10), r(7, 8, 11)}, []int64{1, 2}, true},
-		"it was called too late":           {12, []chaosOp{w(1, 2, 11), r(7, 8, 12)}, []int64{5}, false},
-		"a leaf that nobody asked for":     {12, []chaosOp{w(1, 2, 10)}, nil, false},
-		"two unknown, one late, one early": {13, []chaosOp{w(3, 4, 11), r(8, 9, 13)}, []int64{5, 1}, true},
+		"one after the other":              {12, []chaosOp{release(1, 2, 10), read(3, 4, 11), release(5, 6, 11), read(7, 8, 12)}, nil, true},
+		"at once, in any order":            {12, []chaosOp{release(1, 4, 11), release(2, 3, 10)}, nil, true},
+		"a stale read":                     {11, []chaosOp{release(1, 2, 10), read(3, 4, 10)}, nil, false},
+		"reads that go back":               {11, []chaosOp{release(1, 8, 10), read(2, 3, 11), read(4, 5, 10)}, nil, false},
+		"a leaf before an older one":       {12, []chaosOp{release(1, 2, 11), release(3, 4, 10)}, nil, false},
+		"one leaf twice":                   {11, []chaosOp{release(1, 2, 10), release(3, 4, 10)}, nil, false},
+		"a leaf that was lost":             {11, []chaosOp{release(1, 2, 10), release(3, 4, 11)}, nil, false},
+		"a leaf below the window":          {11, []chaosOp{release(1, 2, 9), release(3, 4, 10)}, nil, false},
+		"an open attempt takes effect":     {12, []chaosOp{release(5, 6, 11), read(7, 8, 12)}, []int64{1}, true},
+		"an open attempt acts late":        {12, []chaosOp{release(5, 6, 10), read(7, 8, 11), read(9, 10, 12)}, []int64{1}, true},
+		"open attempts have no effect":     {11, []chaosOp{release(5, 6, 10), read(7, 8, 11)}, []int64{1, 2}, true},
+		"an open attempt starts too late":  {12, []chaosOp{release(1, 2, 11), read(7, 8, 12)}, []int64{5}, false},
+		"a leaf without a request":         {12, []chaosOp{release(1, 2, 10)}, nil, false},
+		"two unknown, one late, one early": {13, []chaosOp{release(3, 4, 11), read(8, 9, 13)}, []int64{5, 1}, true},
 	} {
-		ops, _, err := complete(10, tc.size, tc.done, tc.open)
+		ops, _, err := assignOpenAttempts(10, tc.size, tc.done, tc.open)
 		if err == nil {
 			err = checkCounter(10, ops)
 		}
@@ -294,22 +294,22 @@ func TestCounterHistories(t *testing.T) {
 }
 
 // TestLedgerExpiresCallsWithoutOutcome checks that an open attempt can account for a leaf in its own window and the next one. In later
-// windows it can do so only until chaosLate has passed.
+// windows it can do so only until maxRequestDelay has passed.
 func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 	t.Parallel()
-	for _, wait := range []time.Duration{chaosLate, chaosLate + 1} {
+	for _, wait := range []time.Duration{maxRequestDelay, maxRequestDelay + 1} {
 		for idle := range 5 {
-			l, now := newLedger(5), time.Now()
+			l, now := newClientHistory(5), time.Now()
 			l.now = func() time.Time { return now }
-			l.attempts([]int64{l.tick()})
+			l.recordOpenAttempts([]int64{l.nextTick()})
 			now = now.Add(wait)
 			for range idle {
-				if err := l.window(5); err != nil {
+				if err := l.checkWindow(5); err != nil {
 					t.Fatal(err)
 				}
 			}
-			err := l.window(6)
-			good := idle < 2 || wait <= chaosLate
+			err := l.checkWindow(6)
+			good := idle < 2 || wait <= maxRequestDelay
 			if (err == nil) != good {
 				t.Errorf("a new leaf after %d quiet windows and %v: got %v, want accepted = %t", idle, wait, err, good)
 			}
@@ -319,13 +319,13 @@ func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 
 func TestLedgerAllowsOneLeafForEachRepeat(t *testing.T) {
 	t.Parallel()
-	l := newLedger(5)
+	l := newClientHistory(5)
 	l.noteRepeats(2)
-	if err := l.window(7); err != nil {
+	if err := l.checkWindow(7); err != nil {
 		t.Fatal(err)
 	}
 	l.noteRepeats(2)
-	if l.window(8) == nil {
+	if l.checkWindow(8) == nil {
 		t.Error("the checker accepted three leaves for two retries, want an error")
 	}
 }
@@ -334,22 +334,22 @@ func TestLedgerAllowsOneLeafForEachRepeat(t *testing.T) {
 // receipt for a leaf outside its tree.
 func TestLedgerFaults(t *testing.T) {
 	t.Parallel()
-	for name, f := range map[string]func(*ledger){
-		"records": func(l *ledger) {
-			l.add(chaosOp{release: true, value: 1, size: 2, record: "x"})
-			l.add(chaosOp{release: true, value: 1, size: 2, record: "y"})
+	for name, f := range map[string]func(*clientHistory){
+		"records": func(l *clientHistory) {
+			l.recordOperation(chaosOp{release: true, value: 1, size: 2, record: "x"})
+			l.recordOperation(chaosOp{release: true, value: 1, size: 2, record: "y"})
 		},
-		"roots": func(l *ledger) {
-			l.add(chaosOp{size: 2, root: "x"})
-			l.add(chaosOp{size: 2, root: "y"})
+		"roots": func(l *clientHistory) {
+			l.recordOperation(chaosOp{size: 2, root: "x"})
+			l.recordOperation(chaosOp{size: 2, root: "y"})
 		},
-		"keys": func(l *ledger) { l.key("db", "x"); l.key("db", "y") },
-		"tree": func(l *ledger) { l.add(chaosOp{release: true, value: 2, size: 2}) },
+		"keys": func(l *clientHistory) { l.recordKey("db", "x"); l.recordKey("db", "y") },
+		"tree": func(l *clientHistory) { l.recordOperation(chaosOp{release: true, value: 2, size: 2}) },
 	} {
-		l := newLedger(0)
+		l := newClientHistory(0)
 		f(l)
-		if len(l.faults) != 1 {
-			t.Errorf("%s: detected %q, want exactly one inconsistency", name, l.faults)
+		if len(l.inconsistencies) != 1 {
+			t.Errorf("%s: detected %q, want exactly one inconsistency", name, l.inconsistencies)
 		}
 	}
 }

@@ -23,57 +23,57 @@ import (
 // copies packets between these devices, and can drop, delay or duplicate them. In plain mode, for machines without namespaces, all nodes
 // use 127.0.0.1, and there are no network faults.
 
-// place is a network namespace with one address or, in plain mode, a set of ports on 127.0.0.1. Namespaces belong to threads, so each has a
+// netNamespace is a network namespace with one address or, in plain mode, a set of ports on 127.0.0.1. Namespaces belong to threads, so each has a
 // dedicated thread that runs its jobs.
-type place struct {
-	port byte      // of the switch, and last octet of the address
-	addr string    // IPv4
-	base int       // TCP ports are counted from here
-	mark io.Closer // keeps the ports reserved in plain mode
-	jobs chan func()
+type netNamespace struct {
+	port        byte      // of the switch, and last octet of the address
+	addr        string    // IPv4
+	base        int       // TCP ports are counted from here
+	reservation io.Closer // keeps the ports reserved in plain mode
+	jobs        chan func()
 }
 
 // The ports of a node, as offsets from the base port.
 const chaosPeer, chaosAPI, chaosAdmin = 1, 2, 3
 
-func (p *place) at(offset int) string {
+func (p *netNamespace) addressAt(offset int) string {
 	return fmt.Sprintf("%s:%d", p.addr, p.base+offset)
 }
 
-// do runs f on the namespace's thread, so that the processes that f starts inherit the namespace.
-func (p *place) do(f func() error) error {
+// runInside runs f on the namespace's thread, so that the processes that f starts inherit the namespace.
+func (p *netNamespace) runInside(f func() error) error {
 	done := make(chan error)
 	p.jobs <- func() { done <- f() }
 	return <-done
 }
 
-// command runs a program in the namespace, and waits for it.
-func (p *place) command(args ...string) error {
-	return p.do(func() error { return chaosCommand(args...) })
+// runProgram runs a program in the namespace, and waits for it.
+func (p *netNamespace) runProgram(args ...string) error {
+	return p.runInside(func() error { return runCommand(args...) })
 }
 
-func chaosCommand(args ...string) error {
+func runCommand(args ...string) error {
 	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%q: %w: %s", args, err, bytes.TrimSpace(out))
 	}
 	return nil
 }
 
-// wire describes what happens to the packets from one switch port to another.
-type wire struct {
-	cut        bool
-	loss, dup  float64       // probabilities
-	delay, jit time.Duration // each packet waits for delay plus up to jitter, which reorders packets
+// linkFaults describes what happens to the packets from one switch port to another.
+type linkFaults struct {
+	cut           bool
+	loss, dup     float64       // probabilities
+	delay, jitter time.Duration // each packet waits for delay plus up to jitter, which reorders packets
 }
 
-// fabric forwards IP packets between the TUN devices. Unlike netem, it can treat each direction of each pair differently, and needs no
+// virtualSwitch forwards IP packets between the TUN devices. Unlike netem, it can treat each direction of each pair differently, and needs no
 // kernel module.
-type fabric struct {
+type virtualSwitch struct {
 	isolated bool // false: plain mode, nothing to switch
 
 	mu    sync.RWMutex
 	ports [256]*os.File
-	wires map[[2]byte]wire
+	links map[[2]byte]linkFaults
 	tc    string // netem, or tbf where the kernel lacks it, or empty
 
 	passed, dropped, delayed atomic.Uint64
@@ -81,13 +81,13 @@ type fabric struct {
 
 const (
 	chaosNetwork = "10.77.0."
-	chaosHub     = 200 // port of the clients
+	clientsPort  = 200 // port of the clients
 	chaosMTU     = 1400
 )
 
-// newFabric makes the switch and the clients' port.
-func newFabric(isolated bool) (*fabric, error) {
-	f := &fabric{isolated: isolated, wires: map[[2]byte]wire{}}
+// newVirtualSwitch makes the switch and the clients' port.
+func newVirtualSwitch(isolated bool) (*virtualSwitch, error) {
+	f := &virtualSwitch{isolated: isolated, links: map[[2]byte]linkFaults{}}
 	if !isolated {
 		return f, nil
 	}
@@ -95,15 +95,15 @@ func newFabric(isolated bool) (*fabric, error) {
 	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		return nil, fmt.Errorf("mounts: %w", err)
 	}
-	return f, f.plug(chaosHub)
+	return f, f.attachTUN(clientsPort)
 }
 
-// place creates a namespace, and connects it to a port of the switch.
-func (f *fabric) place(port byte) (*place, error) {
-	p := &place{port: port, addr: fmt.Sprint(chaosNetwork, port), base: 7100, jobs: make(chan func())}
+// addNamespace creates a namespace, and connects it to a port of the switch.
+func (f *virtualSwitch) addNamespace(port byte) (*netNamespace, error) {
+	p := &netNamespace{port: port, addr: fmt.Sprint(chaosNetwork, port), base: 7100, jobs: make(chan func())}
 	if !f.isolated {
 		var err error
-		if p.base, p.mark, err = nodetest.Ports(chaosPeer, chaosAPI, chaosAdmin); err != nil {
+		if p.base, p.reservation, err = nodetest.Ports(chaosPeer, chaosAPI, chaosAdmin); err != nil {
 			return nil, err
 		}
 		p.addr = "127.0.0.1"
@@ -114,7 +114,7 @@ func (f *fabric) place(port byte) (*place, error) {
 		var err error
 		if f.isolated {
 			if err = syscall.Unshare(syscall.CLONE_NEWNET); err == nil {
-				err = f.plug(port)
+				err = f.attachTUN(port)
 			}
 		}
 		ready <- err
@@ -125,8 +125,8 @@ func (f *fabric) place(port byte) (*place, error) {
 	return p, <-ready
 }
 
-// plug gives the namespace of the calling thread a TUN device at a port of the switch.
-func (f *fabric) plug(port byte) error {
+// attachTUN gives the namespace of the calling thread a TUN device at a port of the switch.
+func (f *virtualSwitch) attachTUN(port byte) error {
 	tun, err := openTUN("tun0")
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (f *fabric) plug(port byte) error {
 		{"ip", "addr", "add", fmt.Sprintf("%s%d/24", chaosNetwork, port), "dev", "tun0"},
 		{"ip", "link", "set", "tun0", "mtu", fmt.Sprint(chaosMTU), "up"},
 	} {
-		if err := chaosCommand(args...); err != nil {
+		if err := runCommand(args...); err != nil {
 			tun.Close()
 			return err
 		}
@@ -144,7 +144,7 @@ func (f *fabric) plug(port byte) error {
 	f.mu.Lock()
 	f.ports[port] = tun
 	f.mu.Unlock()
-	go f.pump(port, tun)
+	go f.readPackets(port, tun)
 	return nil
 }
 
@@ -165,8 +165,8 @@ func openTUN(name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "tun"), nil
 }
 
-// pump forwards the IPv4 packets that arrive at a port, until its device is closed.
-func (f *fabric) pump(from byte, tun *os.File) {
+// readPackets forwards the IPv4 packets that arrive at a port, until its device is closed.
+func (f *virtualSwitch) readPackets(from byte, tun *os.File) {
 	buf := make([]byte, 65536)
 	for {
 		n, err := tun.Read(buf)
@@ -176,13 +176,13 @@ func (f *fabric) pump(from byte, tun *os.File) {
 		if n < 20 || buf[0]>>4 != 4 || !bytes.Equal(buf[16:19], []byte{10, 77, 0}) {
 			continue // IPv6 neighbours and the like
 		}
-		f.forward(from, buf[19], buf[:n])
+		f.forwardPacket(from, buf[19], buf[:n])
 	}
 }
 
-func (f *fabric) forward(from, to byte, packet []byte) {
+func (f *virtualSwitch) forwardPacket(from, to byte, packet []byte) {
 	f.mu.RLock()
-	w, out := f.wires[[2]byte{from, to}], f.ports[to]
+	w, out := f.links[[2]byte{from, to}], f.ports[to]
 	f.mu.RUnlock()
 	if out == nil {
 		return
@@ -197,18 +197,18 @@ func (f *fabric) forward(from, to byte, packet []byte) {
 	}
 	for range copies {
 		f.passed.Add(1)
-		if w.delay+w.jit == 0 {
+		if w.delay+w.jitter == 0 {
 			_, _ = out.Write(packet) // a full queue drops the packet
 			continue
 		}
 		f.delayed.Add(1)
 		held := bytes.Clone(packet)
-		time.AfterFunc(w.delay+time.Duration(rand.Float64()*float64(w.jit)), func() { _, _ = out.Write(held) })
+		time.AfterFunc(w.delay+time.Duration(rand.Float64()*float64(w.jitter)), func() { _, _ = out.Write(held) })
 	}
 }
 
-// set changes the links from one group of ports to another, in that direction only.
-func (f *fabric) set(from, to []byte, change func(*wire)) {
+// changeOneWay changes the links from one group of ports to another, in that direction only.
+func (f *virtualSwitch) changeOneWay(from, to []byte, change func(*linkFaults)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, a := range from {
@@ -216,32 +216,32 @@ func (f *fabric) set(from, to []byte, change func(*wire)) {
 			if a == b {
 				continue
 			}
-			w := f.wires[[2]byte{a, b}]
+			w := f.links[[2]byte{a, b}]
 			change(&w)
-			f.wires[[2]byte{a, b}] = w
+			f.links[[2]byte{a, b}] = w
 		}
 	}
 }
 
-// both changes the links between two groups of ports, in both directions.
-func (f *fabric) both(a, b []byte, change func(*wire)) {
-	f.set(a, b, change)
-	f.set(b, a, change)
+// changeBothWays changes the links between two groups of ports, in both directions.
+func (f *virtualSwitch) changeBothWays(a, b []byte, change func(*linkFaults)) {
+	f.changeOneWay(a, b, change)
+	f.changeOneWay(b, a, change)
 }
 
-// heal removes the faults from all links.
-func (f *fabric) heal() {
+// healLinks removes the faults from all links.
+func (f *virtualSwitch) healLinks() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	clear(f.wires)
+	clear(f.links)
 }
 
 // findTC sets f.tc to the first queueing discipline that this kernel supports.
-func (f *fabric) findTC(p *place) {
+func (f *virtualSwitch) findTC(p *netNamespace) {
 	for _, kind := range []string{"netem", "tbf"} {
 		f.tc = kind
-		if p.command(f.tcArgs()...) == nil {
-			if p.command("tc", "qdisc", "del", "dev", "tun0", "root") == nil {
+		if p.runProgram(f.tcArgs()...) == nil {
+			if p.runProgram("tc", "qdisc", "del", "dev", "tun0", "root") == nil {
 				return
 			}
 		}
@@ -251,7 +251,7 @@ func (f *fabric) findTC(p *place) {
 
 // tcArgs returns the tc command that degrades a link. netem delays, drops and reorders packets. tbf limits the bandwidth, so that queues
 // overflow.
-func (f *fabric) tcArgs() []string {
+func (f *virtualSwitch) tcArgs() []string {
 	args := []string{"tc", "qdisc", "add", "dev", "tun0", "root"}
 	if f.tc == "netem" {
 		return append(args, "netem", "delay", "60ms", "30ms", "loss", "5%", "reorder", "20%", "50%", "duplicate", "1%")
@@ -261,12 +261,12 @@ func (f *fabric) tcArgs() []string {
 
 // chaosProbe is the runner's main function in probe mode. It tries to create a switch, a namespace and a disk, and returns an exit code.
 func chaosProbe() int {
-	f, err := newFabric(true)
+	f, err := newVirtualSwitch(true)
 	if err == nil {
-		_, err = f.place(1)
+		_, err = f.addNamespace(1)
 	}
 	if err == nil {
-		err = smallDisk(os.Getenv(chaosDirEnv), 1)
+		err = mountSmallDisk(os.Getenv(chaosDirEnv), 1)
 	}
 	if err != nil {
 		fmt.Println(err)
@@ -275,8 +275,8 @@ func chaosProbe() int {
 	return 0
 }
 
-// smallDisk mounts an empty tmpfs of the given size.
-func smallDisk(dir string, mib int) error {
+// mountSmallDisk mounts an empty tmpfs of the given size.
+func mountSmallDisk(dir string, mib int) error {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm,mode=700", mib)); err != nil {
 		return fmt.Errorf("tmpfs: %w", err)
 	}

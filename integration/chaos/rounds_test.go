@@ -29,31 +29,31 @@ const (
 	chaosGapLimit   = 30 * time.Second // without a release in a tolerated round
 )
 
-// laboratoryRun holds the components and the statistics of a run.
-type laboratoryRun struct {
-	site    *site
-	crowd   *crowd
+// runner holds the components and the statistics of a run.
+type runner struct {
+	cluster *chaosCluster
+	clients *clientPool
 	nemesis *nemesis
-	gaps    *gaps
+	gaps    *gapMeter
 	rounds  int
 	wild    int
 	heals   []time.Duration // for each round, the time until all nodes were ready
 	serves  []time.Duration // for each round, the time from then until the first key release
 }
 
-// chaosMain is the runner's main function. It returns the exit code.
-func chaosMain(isolated bool) int {
+// runnerMain is the runner's main function. It returns the exit code.
+func runnerMain(isolated bool) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	run := &laboratoryRun{gaps: newGaps()}
-	err := run.all(ctx, isolated)
-	if run.crowd != nil {
-		run.crowd.disperse()
+	run := &runner{gaps: newGapMeter()}
+	err := run.runRounds(ctx, isolated)
+	if run.clients != nil {
+		run.clients.stopClients()
 	}
-	if run.site != nil {
-		run.site.close()
-		err = errors.Join(err, run.verdict())
-		run.report(err)
+	if run.cluster != nil {
+		run.cluster.killNodes()
+		err = errors.Join(err, run.joinViolations())
+		run.printReport(err)
 	}
 	if err != nil {
 		fmt.Printf("chaos: FAILED with seed %d: %v\n", *chaosSeed, err)
@@ -62,64 +62,64 @@ func chaosMain(isolated bool) int {
 	return 0
 }
 
-func (r *laboratoryRun) verdict() error {
+func (r *runner) joinViolations() error {
 	var errs []error
-	for _, c := range r.site.broken.all() {
+	for _, c := range r.cluster.violations.allMessages() {
 		errs = append(errs, errors.New(c))
 	}
 	return errors.Join(errs...)
 }
 
-func (r *laboratoryRun) all(ctx context.Context, isolated bool) (err error) {
+func (r *runner) runRounds(ctx context.Context, isolated bool) (err error) {
 	fmt.Printf("chaos: seed %d, %d nodes, %.1f minutes\n", *chaosSeed, *chaosNodes, *chaosMinutes)
-	if r.site, err = newSite(os.Getenv(chaosDirEnv), os.Getenv(chaosBinEnv), *chaosNodes, isolated); err != nil {
+	if r.cluster, err = newChaosCluster(os.Getenv(chaosDirEnv), os.Getenv(chaosBinEnv), *chaosNodes, isolated); err != nil {
 		return err
 	}
-	if err := r.site.found(chaosHealLimit); err != nil {
+	if err := r.cluster.bootstrapNodes(chaosHealLimit); err != nil {
 		return err
 	}
 	switch {
 	case !isolated:
 		fmt.Println("chaos: loopback addresses, no namespaces: nothing happens to packets, and no disk is full")
-	case r.site.fabric.tc == "netem":
+	case r.cluster.network.tc == "netem":
 		fmt.Println("chaos: each node in a network namespace, on a switch of ours; tc netem works too")
 	default:
-		fmt.Printf("chaos: each node in a network namespace, on a switch of ours that loses, delays, reorders and cuts; this kernel's tc has no netem, so the fault tc is %q\n", r.site.fabric.tc)
+		fmt.Printf("chaos: each node in a network namespace, on a switch of ours that loses, delays, reorders and cuts; this kernel's tc has no netem, so the fault tc is %q\n", r.cluster.network.tc)
 	}
-	if r.crowd, err = gather(r.site, r.gaps); err != nil {
+	if r.clients, err = startClients(r.cluster, r.gaps); err != nil {
 		return err
 	}
-	r.nemesis = newNemesis(r.site, *chaosSeed, *chaosOnly)
-	r.nemesis.leader = r.leader
+	r.nemesis = newNemesis(r.cluster, *chaosSeed, *chaosOnly)
+	r.nemesis.leader = r.findLeader
 	watch, unwatch := context.WithCancel(ctx)
 	defer unwatch()
-	for _, slot := range r.site.slots {
+	for _, slot := range r.cluster.slots {
 		go r.watchSlot(watch, slot)
 	}
 	for end := time.Now().Add(time.Duration(*chaosMinutes * float64(time.Minute))); time.Now().Before(end) && ctx.Err() == nil; {
-		if err := r.round(ctx); err != nil {
+		if err := r.runRound(ctx); err != nil {
 			return err
 		}
 	}
-	r.gaps.fault("")
-	if ctx.Err() == nil && r.crowd.trail.matched == 0 {
+	r.gaps.beginFault("")
+	if ctx.Err() == nil && r.clients.trail.matched == 0 {
 		return errors.New("no receipt was compared with the audit trail")
 	}
 	return ctx.Err()
 }
 
-// round injects faults, removes them, and checks the cluster and the clients' history.
-func (r *laboratoryRun) round(ctx context.Context) error {
+// runRound injects faults, removes them, and checks the cluster and the clients' history.
+func (r *runner) runRound(ctx context.Context) error {
 	r.rounds++
 	begin := time.Now()
 	if err := r.nemesis.keepCopies(); err != nil {
 		return err
 	}
-	err := r.nemesis.strike(func(kind string) {
+	err := r.nemesis.injectFaults(func(kind string) {
 		if r.nemesis.wild {
-			kind += wildly
+			kind += wildSuffix
 		}
-		r.gaps.fault(kind)
+		r.gaps.beginFault(kind)
 	})
 	if err != nil {
 		return err
@@ -128,22 +128,22 @@ func (r *laboratoryRun) round(ctx context.Context) error {
 		r.wild++
 	}
 	kind := map[bool]string{true: "wild", false: "tolerated"}[r.nemesis.wild]
-	fmt.Printf("round %d, %s, victims %s: %s\n", r.rounds, kind, r.nemesis.names(), strings.Join(r.nemesis.story, "; "))
+	fmt.Printf("round %d, %s, victims %s: %s\n", r.rounds, kind, r.nemesis.victimNames(), strings.Join(r.nemesis.injected, "; "))
 	healed := time.Now()
-	if err := r.nemesis.heal(); err != nil {
+	if err := r.nemesis.healAll(); err != nil {
 		return err
 	}
-	if err := r.settle(healed); err != nil {
+	if err := r.awaitRecovery(healed); err != nil {
 		return err
 	}
-	before := r.crowd.ledger.counts()
-	if err := r.crowd.barrier(r.inspect); err != nil {
+	before := r.clients.history.formatCounts()
+	if err := r.clients.pauseAndCheck(r.awaitAgreement); err != nil {
 		return err
 	}
 	fmt.Printf("  %.1f s, healed in %.1f s, served after %.1f s; %s\n", time.Since(begin).Seconds(), r.heals[len(r.heals)-1].Seconds(),
 		r.serves[len(r.serves)-1].Seconds(), before)
 	select {
-	case <-r.site.broken.first:
+	case <-r.cluster.violations.first:
 		return errors.New("a violation")
 	case <-ctx.Done():
 		return ctx.Err()
@@ -152,10 +152,10 @@ func (r *laboratoryRun) round(ctx context.Context) error {
 	}
 }
 
-// settle waits until every slot has a ready node on its home host, and then until a key is released.
-func (r *laboratoryRun) settle(healed time.Time) error {
+// awaitRecovery waits until every slot has a ready node on its home host, and then until a key is released.
+func (r *runner) awaitRecovery(healed time.Time) error {
 	for {
-		waiting := r.unready()
+		waiting := r.unreadySlots()
 		if waiting == "" {
 			break
 		}
@@ -163,7 +163,7 @@ func (r *laboratoryRun) settle(healed time.Time) error {
 			return fmt.Errorf("not ready %v after everything was healed: %s", chaosHealLimit, waiting)
 		}
 		select {
-		case <-r.site.broken.first:
+		case <-r.cluster.violations.first:
 			return errors.New("a violation")
 		case <-time.After(20 * time.Millisecond):
 		}
@@ -172,43 +172,43 @@ func (r *laboratoryRun) settle(healed time.Time) error {
 		}
 	}
 	r.heals = append(r.heals, time.Since(healed))
-	for ready := time.Now(); !r.gaps.since().After(ready); time.Sleep(10 * time.Millisecond) {
+	for ready := time.Now(); !r.gaps.lastRelease().After(ready); time.Sleep(10 * time.Millisecond) {
 		if time.Since(ready) > chaosServeLimit {
 			return fmt.Errorf("all slots are ready and no key was released within %v", chaosServeLimit)
 		}
 	}
 	r.serves = append(r.serves, time.Since(healed)-r.heals[len(r.heals)-1])
-	if gap := r.gaps.tolerated(); gap > chaosGapLimit {
-		return fmt.Errorf("no key for %v while a majority was well", gap)
+	if gap := r.gaps.longestTolerated(); gap > chaosGapLimit {
+		return fmt.Errorf("no key was released for %v although a quorum was healthy", gap)
 	}
 	return nil
 }
 
 // reviveEnded restarts the nodes that stop as a late effect of a fault: those that were superseded by their clone, gave up joining, or ran
 // out of disk space. The new boot must not exit.
-func (r *laboratoryRun) reviveEnded() error {
-	for _, slot := range r.site.slots {
+func (r *runner) reviveEnded() error {
+	for _, slot := range r.cluster.slots {
 		switch {
-		case slot.home.lives() && slot.home.failed(): // it has noticed the full disk only now
-			slot.home.kill()
-		case slot.home.isReady() && saysSuperseded(testcluster.WhyNotReady(slot.home.admin)):
-			slot.home.kill() // its clone took over the slot, so it waits for an operator to restart it
-		case slot.home.lives():
+		case slot.home.isRunning() && slot.home.hasFailedStore(): // it has noticed the full disk only now
+			slot.home.killNode()
+		case slot.home.isReady() && reportsSuperseded(testcluster.WhyNotReady(slot.home.admin)):
+			slot.home.killNode() // its clone took over the slot, so it waits for an operator to restart it
+		case slot.home.isRunning():
 			continue
 		}
 		slot.home.mayEnd.Store(false)
-		if err := slot.home.start(); err != nil {
+		if err := slot.home.startNode(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// unready names the slots without a ready boot.
-func (r *laboratoryRun) unready() string {
+// unreadySlots names the slots without a ready boot.
+func (r *runner) unreadySlots() string {
 	var list []string
-	for _, slot := range r.site.slots {
-		if !slot.home.lives() || !slot.home.proc.ready.Load() {
+	for _, slot := range r.cluster.slots {
+		if !slot.home.isRunning() || !slot.home.proc.ready.Load() {
 			list = append(list, slot.name)
 		} else if why := testcluster.WhyNotReady(slot.home.admin); why != "" {
 			list = append(list, slot.name+": "+why)
@@ -217,15 +217,15 @@ func (r *laboratoryRun) unready() string {
 	return strings.Join(list, "; ")
 }
 
-// failed reports whether the store has stopped by itself.
-func (e *seat) failed() bool {
+// hasFailedStore reports whether the store has stopped by itself.
+func (e *nodeHost) hasFailedStore() bool {
 	m, err := testcluster.Metrics(e.admin)
 	return err == nil && m["claviger_raft_failed"] != 0
 }
 
-// leader returns the first slot whose node reports that it leads, or "".
-func (r *laboratoryRun) leader() string {
-	for _, slot := range r.site.slots {
+// findLeader returns the first slot whose node reports that it leads, or "".
+func (r *runner) findLeader() string {
+	for _, slot := range r.cluster.slots {
 		if m, err := testcluster.Metrics(slot.home.admin); err == nil && m["claviger_raft_leader"] == 1 {
 			return slot.name
 		}
@@ -233,26 +233,26 @@ func (r *laboratoryRun) leader() string {
 	return ""
 }
 
-// inspect waits up to 15 seconds for all nodes to agree. All faults must be removed, and the clients paused.
-func (r *laboratoryRun) inspect() error {
+// awaitAgreement waits up to 15 seconds for all nodes to agree. All faults must be removed, and the clients paused.
+func (r *runner) awaitAgreement() error {
 	var err error
 	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if err = r.agreement(); err != nil {
+		if err = r.checkRaftMetrics(); err != nil {
 			continue
 		}
-		if err = r.members(); err == nil {
+		if err = r.checkLogsAndMembers(); err == nil {
 			return nil
 		}
 	}
 	return err
 }
 
-// agreement requires one leader, the same term, indexes and number of members at all nodes, and no failed or halted store.
-func (r *laboratoryRun) agreement() error {
+// checkRaftMetrics requires one leader, the same term, indexes and number of members at all nodes, and no failed or halted store.
+func (r *runner) checkRaftMetrics() error {
 	var first map[string]float64
 	leaders := 0.0
-	for _, slot := range r.site.slots {
-		if slot.spare.lives() {
+	for _, slot := range r.cluster.slots {
+		if slot.spare.isRunning() {
 			return fmt.Errorf("%s has two processes", slot.name)
 		}
 		m, err := testcluster.Metrics(slot.home.admin)
@@ -265,10 +265,10 @@ func (r *laboratoryRun) agreement() error {
 		}
 		for _, name := range []string{"claviger_raft_term", "claviger_raft_applied_index", "claviger_raft_commit_index"} {
 			if m[name] != first[name] || m[name] == 0 {
-				return fmt.Errorf("%s is %v at %s and %v at %s", name, first[name], r.site.slots[0].name, m[name], slot.name)
+				return fmt.Errorf("%s is %v at %s and %v at %s", name, first[name], r.cluster.slots[0].name, m[name], slot.name)
 			}
 		}
-		if m["claviger_raft_members"] != float64(len(r.site.slots)) || m["claviger_raft_failed"]+m["claviger_raft_halted"] != 0 {
+		if m["claviger_raft_members"] != float64(len(r.cluster.slots)) || m["claviger_raft_failed"]+m["claviger_raft_halted"] != 0 {
 			return fmt.Errorf("%s has %v members, failed %v, halted %v", slot.name, m["claviger_raft_members"], m["claviger_raft_failed"], m["claviger_raft_halted"])
 		}
 	}
@@ -280,14 +280,14 @@ func (r *laboratoryRun) agreement() error {
 
 // watchSlot reports a violation if two boots of a slot are both ready for 5 seconds. A short overlap is allowed, because a superseded boot
 // needs time to learn of its removal.
-func (r *laboratoryRun) watchSlot(ctx context.Context, slot *slotHome) {
+func (r *runner) watchSlot(ctx context.Context, slot *clusterSlot) {
 	since := time.Now()
 	for ctx.Err() == nil {
 		if testcluster.WhyNotReady(slot.spare.admin) != "" || testcluster.WhyNotReady(slot.home.admin) != "" {
 			since = time.Now()
 		}
 		if time.Since(since) > 5*time.Second {
-			r.site.broken.add("two boots of slot %s have been ready for 5 s", slot.name)
+			r.cluster.violations.reportf("two boots of slot %s have been ready for 5 s", slot.name)
 			return
 		}
 		select {
@@ -297,15 +297,15 @@ func (r *laboratoryRun) watchSlot(ctx context.Context, slot *slotHome) {
 	}
 }
 
-// members queries each node. All must report the same transparency log, and exactly one voter for each slot.
-func (r *laboratoryRun) members() error {
+// checkLogsAndMembers queries each node. All must report the same transparency log, and exactly one voter for each slot.
+func (r *runner) checkLogsAndMembers() error {
 	type head struct {
 		epoch, size uint64
 		root        api.ID
 	}
 	var want head
-	for i, slot := range r.site.slots {
-		cl, err := r.site.clientOf("shop-inspector", workloadtest.OrdersImage, slot.home.api)
+	for i, slot := range r.cluster.slots {
+		cl, err := r.cluster.clientOf("shop-inspector", workloadtest.OrdersImage, slot.home.api)
 		if err != nil {
 			return err
 		}
@@ -321,7 +321,7 @@ func (r *laboratoryRun) members() error {
 			want = got
 		}
 		if got != want {
-			return fmt.Errorf("%s has log %+v, %s has %+v", r.site.slots[0].name, want, slot.name, got)
+			return fmt.Errorf("%s has log %+v, %s has %+v", r.cluster.slots[0].name, want, slot.name, got)
 		}
 		if err := r.oneVoterEach(c); err != nil {
 			return fmt.Errorf("%s says: %w", slot.name, err)
@@ -330,7 +330,7 @@ func (r *laboratoryRun) members() error {
 	return nil
 }
 
-func (r *laboratoryRun) oneVoterEach(c api.Cluster) error {
+func (r *runner) oneVoterEach(c api.Cluster) error {
 	seen, leaders := map[string]int{}, 0
 	for _, m := range c.Members {
 		if m.Voter {
@@ -340,31 +340,31 @@ func (r *laboratoryRun) oneVoterEach(c api.Cluster) error {
 			leaders++
 		}
 	}
-	for _, slot := range r.site.slots {
+	for _, slot := range r.cluster.slots {
 		if seen[slot.name] != 1 {
 			return fmt.Errorf("slot %s has %d voters: %+v", slot.name, seen[slot.name], c.Members)
 		}
 	}
-	if len(c.Members) != len(r.site.slots) || leaders != 1 {
+	if len(c.Members) != len(r.cluster.slots) || leaders != 1 {
 		return fmt.Errorf("%d members and %d leaders", len(c.Members), leaders)
 	}
 	return nil
 }
 
-// counts summarises the clients' operations in one line.
-func (l *ledger) counts() string {
+// formatCounts summarises the clients' operations in one line.
+func (l *clientHistory) formatCounts() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return fmt.Sprintf("so far %d releases, %d reads, %d unknown of which %d happened, %d intruders refused", l.releases, l.reads, l.unknown, l.ghosts, l.refused)
+	return fmt.Sprintf("so far %d releases, %d reads, %d unknown of which %d happened, %d intruders refused", l.releases, l.reads, l.unknown, l.tookEffect, l.refused)
 }
 
-// report prints the statistics of the run and, after a failure, the ends of the logs.
-func (r *laboratoryRun) report(failed error) {
+// printReport prints the statistics of the run and, after a failure, the ends of the logs.
+func (r *runner) printReport(failed error) {
 	fmt.Printf("chaos: seed %d, %d nodes: %d rounds, %d of them wild\n", *chaosSeed, *chaosNodes, r.rounds, r.wild)
-	if r.nemesis == nil || r.crowd == nil || r.crowd.ledger == nil {
+	if r.nemesis == nil || r.clients == nil || r.clients.history == nil {
 		return
 	}
-	l := r.crowd.ledger
+	l := r.clients.history
 	var kinds []string
 	total := 0
 	for kind, n := range r.nemesis.counts {
@@ -374,36 +374,36 @@ func (r *laboratoryRun) report(failed error) {
 	slices.Sort(kinds)
 	fmt.Printf("  faults: %d (%s)\n", total, strings.Join(kinds, ", "))
 	fmt.Printf("  requests: %d releases and %d reads answered, %d attempts with unknown outcome of which %d had happened, %d reads failed, %d intruders refused\n",
-		l.releases, l.reads, l.unknown, l.ghosts, l.failed, l.refused)
+		l.releases, l.reads, l.unknown, l.tookEffect, l.failed, l.refused)
 	fmt.Printf("  histories checked by porcupine: %d, without a violation: %t\n", l.windows, failed == nil)
-	fmt.Printf("  audit trail: %d lines; each of %d receipts matches one\n", r.crowd.trail.request.After.Number, r.crowd.trail.matched)
+	fmt.Printf("  audit trail: %d lines; each of %d receipts matches one\n", r.clients.trail.request.After.Number, r.clients.trail.matched)
 	fmt.Printf("  longest time without a release: %.2f s in tolerated rounds, %.2f s in all (%s); boots: %d\n",
-		r.gaps.tolerated().Seconds(), r.gaps.longest.Seconds(), r.gaps.worst, r.site.boots)
-	fmt.Printf("  clone alarms: %d; impostors refused at the door: %d times; stores that stopped over a full disk: %d\n",
-		r.site.clones.Load(), r.site.shown.Load(), r.site.filled.Load())
-	fmt.Printf("  start to ready: %s\n  healed to all ready: %s\n  all ready to first release: %s\n", spread(r.site.rejoins), spread(r.heals), spread(r.serves))
+		r.gaps.longestTolerated().Seconds(), r.gaps.longest.Seconds(), r.gaps.worst, r.cluster.boots)
+	fmt.Printf("  clone alarms: %d; impostors refused: %d times; stores that stopped over a full disk: %d\n",
+		r.cluster.clones.Load(), r.cluster.refusedImpostors.Load(), r.cluster.filled.Load())
+	fmt.Printf("  start to ready: %s\n  healed to all ready: %s\n  all ready to first release: %s\n", formatDurations(r.cluster.rejoins), formatDurations(r.heals), formatDurations(r.serves))
 	names := make([]string, 0, len(r.gaps.byKind))
 	for kind := range r.gaps.byKind {
 		names = append(names, kind)
 	}
 	slices.Sort(names)
 	for _, kind := range names {
-		fmt.Printf("  longest gap after %-23s %s\n", kind, spread(r.gaps.byKind[kind]))
+		fmt.Printf("  longest gap after %-23s %s\n", kind, formatDurations(r.gaps.byKind[kind]))
 	}
-	if f := r.site.fabric; f.isolated {
+	if f := r.cluster.network; f.isolated {
 		fmt.Printf("  packets: %d passed, %d dropped, %d delayed\n", f.passed.Load(), f.dropped.Load(), f.delayed.Load())
 	}
 	if failed != nil {
-		r.tails()
+		r.printLogTails()
 	}
 }
 
-// tails prints the end of the latest log of each host.
-func (r *laboratoryRun) tails() {
-	for _, slot := range r.site.slots {
-		for _, e := range []*seat{slot.home, slot.spare} {
+// printLogTails prints the end of the latest log of each host.
+func (r *runner) printLogTails() {
+	for _, slot := range r.cluster.slots {
+		for _, e := range []*nodeHost{slot.home, slot.spare} {
 			if e.proc != nil {
-				fmt.Printf("--- last lines of %s\n%s\n", filepath.Join(r.site.dir, "logs", fmt.Sprintf("%04d-%s.log", e.proc.n, e.name)), e.proc.Tail())
+				fmt.Printf("--- last lines of %s\n%s\n", filepath.Join(r.cluster.dir, "logs", fmt.Sprintf("%04d-%s.log", e.proc.n, e.name)), e.proc.Tail())
 			}
 		}
 	}
