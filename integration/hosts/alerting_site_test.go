@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// night is a site with all that watches it. The archive server of node c stands for its disk.
+// night is the fixture of TestOperatorsAreAlertedToEachFailure: three key nodes, two function hosts and a database, monitored by Prometheus
+// and the console. Node c writes to an archive server, which the test suspends to simulate a hanging disk.
 type night struct {
 	*daemonSite
 	archive    *processtest.Process
@@ -26,6 +27,7 @@ type night struct {
 	console    string // URL, with the secret
 }
 
+// startNight starts all daemons, and waits until Prometheus scrapes them and no problem is reported.
 func startNight(t *testing.T) *night {
 	t.Helper()
 	if _, err := exec.LookPath("prometheus"); err != nil {
@@ -83,7 +85,7 @@ scrape_configs: [{job_name: claviger, static_configs: [{targets: ['%s']}]}]
 type nightView struct {
 	alerts   []nightAlert
 	causes   []nightCause
-	notReady map[string]string // what /readyz says, by daemon
+	notReady map[string]string // the response of /readyz, by daemon
 }
 
 type nightAlert struct {
@@ -96,6 +98,7 @@ func (a nightAlert) String() string {
 	return fmt.Sprintf("%s (%s): %s", a.Labels["alertname"], a.State, a.Annotations.Summary)
 }
 
+// nightCause is a problem that the console shows, with its advice.
 type nightCause struct {
 	What, Why, Do, Command string
 	For                    []string
@@ -103,7 +106,7 @@ type nightCause struct {
 
 const noAnswer = "(no answer)"
 
-// look asks Prometheus, the daemons, and the console as its page does.
+// look collects the alerts of Prometheus, the causes on the console, and the readiness of each daemon.
 func (n *night) look(t *testing.T) nightView {
 	t.Helper()
 	var console struct{ Waits []nightCause }
@@ -148,7 +151,8 @@ func getJSON(url, secret string, into any) error {
 	return json.NewDecoder(resp.Body).Decode(into)
 }
 
-// since leaves out what earlier failures have left behind. Causes are known by their advice, because their figures change.
+// since removes the alerts and causes that before already had. It identifies a cause by its advice, because the other texts contain
+// changing numbers.
 func (v nightView) since(before nightView) nightView {
 	v.alerts = slices.DeleteFunc(v.alerts, func(a nightAlert) bool {
 		return slices.ContainsFunc(before.alerts, func(old nightAlert) bool { return maps.Equal(old.Labels, a.Labels) })

@@ -16,20 +16,20 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// failure is one thing that goes wrong, and the words by which operators must learn of it.
+// failure is a fault to inject, and the texts by which operators must learn of it.
 type failure struct {
 	name        string
-	cause, mend func() // without mend it lasts
-	goesOn      func() // what clients do meanwhile; may be nil
+	cause, mend func() // if repair is nil, the failure is permanent
+	goesOn      func() // client requests that expose the failure; may be nil
 	alert       string
-	lingers     bool   // the alert looks back, and outlasts the failure
-	console     string // the one cause that it adds
-	at, readyz  string // a daemon, and how its answer begins
+	lingers     bool   // the alert covers a time range, so it outlasts the failure
+	console     string // part of the single cause that the console must add
+	at, readyz  string // a daemon that must not be ready, and the prefix of its response; empty if all stay ready
 }
 
-// TestOperatorsAreAlertedToEachFailure breaks one thing after the other at a site of three nodes, two function hosts and a database. For each it prints what a
-// Prometheus with our rules, the console and /readyz say, and checks that the cause is in it. An alert counts when it is pending, because some
-// rules wait for an hour; TestAlerts has the times.
+// TestOperatorsAreAlertedToEachFailure injects one failure after another into a site with three nodes, two function hosts and a database.
+// Prometheus with the shipped rules, the console and /readyz must each report the cause. A pending alert counts, because some rules fire
+// only after an hour. TestAlerts checks those delays.
 //
 //	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration/hosts -run TestOperatorsAreAlertedToEachFailure
 func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
@@ -60,7 +60,7 @@ func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 	}
 }
 
-// isIn returns nil if all three say what they should.
+// isIn returns an error unless the alerts, the console and /readyz all report the failure as expected.
 func (f *failure) isIn(v nightView) error {
 	ready, lacks := v.notReady[f.at]
 	switch {
@@ -74,6 +74,7 @@ func (f *failure) isIn(v nightView) error {
 	return nil
 }
 
+// failures returns the failures in the order of injection. The permanent ones come last.
 func (n *night) failures(t *testing.T) []failure {
 	tables := []string{"claviger_functions.page", "claviger_functions.head"}
 	signal := func(s syscall.Signal) func() {
@@ -137,7 +138,7 @@ func (n *night) failures(t *testing.T) []failure {
 	}}
 }
 
-// certify gives node b a certificate for browsers that ends after so long.
+// certify gives node b a certificate for browsers with this remaining lifetime, which may be negative.
 func (n *night) certify(t *testing.T, left time.Duration) {
 	t.Helper()
 	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotBefore: time.Now().AddDate(0, 0, -90), NotAfter: time.Now().Add(left)}

@@ -28,16 +28,20 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// What the app does with letters: each has a number, and its answer is the number before.
+// This file tests several instances of one app on a shared database. Clients send numbered mail messages (app.Letter). The app appends each
+// number to a list for that sender and topic, and responds with the previous number. The lists reveal messages that were lost, duplicated
+// or reordered.
+
+// The app's name and its topics.
 const (
 	ledgerApp   = "ledger"
-	atOnce      = "at-once"
-	streamed    = "streamed"
-	later       = "later" // by a worker of any instance
-	whatHasCome = "list"
+	atOnce      = "at-once"  // handled within the request
+	streamed    = "streamed" // handled as a stream
+	later       = "later"    // queued, and handled by a worker of any instance
+	whatHasCome = "list"     // returns the sender's list for the topic in the body
 )
 
-// appHost is one process: an instance of an app, which takes letters until it is killed. It tells its address.
+// appHost is the main function of a child process that runs one instance of the app. It prints its URL, and serves until it is killed.
 func appHost(ctx context.Context, o *hostOrder) error {
 	cluster, err := os.ReadFile(o.Cluster)
 	if err != nil {
@@ -106,7 +110,8 @@ func appHost(ctx context.Context, o *hostOrder) error {
 	})
 }
 
-// anyInstance sends each request to any instance, as a load balancer does. Unlike a balancer it does not send a stream again that nobody has read.
+// anyInstance sends each request to a random instance. Unlike balancer, it does not retry a streamed request, whose body cannot be
+// replayed.
 type anyInstance struct{ *balancer }
 
 func (b anyInstance) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -116,18 +121,18 @@ func (b anyInstance) RoundTrip(r *http.Request) (*http.Response, error) {
 	return b.balancer.RoundTrip(r)
 }
 
-// correspondent is a client that sends numbered letters.
+// correspondent is a client that sends numbered messages, and records their outcomes.
 type correspondent struct {
 	*client.Client
-	answers *atomic.Int64        // of all correspondents
+	answers *atomic.Int64        // counts the responses to all senders
 	letters map[string][]outcome // by topic
-	said    map[string]int       // errors
+	said    map[string]int       // by kind of error
 	longest map[string]time.Duration
 	disorder,
 	doubles int
 }
 
-// send sends a number and returns the one before it, by the word of the app.
+// send sends a number, and returns the previous number according to the app.
 func (c *correspondent) send(ctx context.Context, topic string, n int) (before int, err error) {
 	var answer []byte
 	body := []byte(strconv.Itoa(n))
@@ -146,7 +151,7 @@ func (c *correspondent) send(ctx context.Context, topic string, n int) (before i
 	return strconv.Atoi(string(answer))
 }
 
-// write sends letters until ctx ends, and finds out what became of those without an answer.
+// write sends messages until ctx ends. If one gets no response, it queries whether the app has accepted it.
 func (c *correspondent) write(ctx context.Context, t *testing.T) {
 	last := map[string]int{}
 	for n := 1; ctx.Err() == nil; n++ {
@@ -158,13 +163,13 @@ func (c *correspondent) write(ctx context.Context, t *testing.T) {
 			c.said[plain(err)]++
 			taken, err := c.taken(t.Context(), topic)
 			if err != nil {
-				t.Errorf("VIOLATION: the app does not know what became of letter %d: %v", n, err)
+				t.Errorf("VIOLATION: the app cannot tell whether it accepted message %d: %v", n, err)
 				c.disorder++
 				return
 			}
 			o.done, o.never = taken, !taken
 		} else if before < last[topic] || before >= n {
-			t.Errorf("VIOLATION: letter %d came after %d, and %d was acknowledged", n, before, last[topic])
+			t.Errorf("VIOLATION: message %d was processed after %d, but the last acknowledged one was %d", n, before, last[topic])
 			c.disorder++
 		}
 		c.longest[topic] = max(c.longest[topic], time.Since(begin).Round(time.Millisecond))
@@ -178,7 +183,7 @@ func (c *correspondent) write(ctx context.Context, t *testing.T) {
 	}
 }
 
-// taken asks until it gets an answer.
+// taken reports whether the app has accepted the last message on a topic. It retries after transient errors.
 func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
 	for {
 		taken, err := c.Taken(ctx, topic)
@@ -188,7 +193,7 @@ func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
 	}
 }
 
-// check compares what the app has with what the client was told. A letter that was taken for a worker may still wait for one.
+// check compares the app's lists with the outcomes that the client saw. It waits up to a minute for workers to process queued messages.
 func (c *correspondent) check(t *testing.T) {
 	for topic, letters := range c.letters {
 		times := c.times(t, topic)
@@ -198,14 +203,14 @@ func (c *correspondent) check(t *testing.T) {
 		}
 		for _, o := range letters {
 			if n := times[o.number]; n > 1 || o.done && n != 1 || o.never && n != 0 {
-				t.Errorf("VIOLATION: a letter on %s, %+v, has acted %d times", topic, o, n)
+				t.Errorf("VIOLATION: a message on %s with the outcome %+v was processed %d times", topic, o, n)
 				c.doubles++
 			}
 		}
 	}
 }
 
-// times asks the app how often each letter has acted, and looks at their order.
+// times returns how often the app has processed each number, and checks that it did so in order.
 func (c *correspondent) times(t *testing.T, topic string) map[int]int {
 	var list []byte
 	err := errors.New("not asked")
@@ -222,7 +227,7 @@ func (c *correspondent) times(t *testing.T, topic string) map[int]int {
 			t.Fatal(err)
 		}
 		if times[n]++; n < last {
-			t.Errorf("VIOLATION: letter %d has acted after %d", n, last)
+			t.Errorf("VIOLATION: message %d was processed after %d, want ascending order", n, last)
 			c.disorder++
 		}
 		last = n
@@ -230,7 +235,7 @@ func (c *correspondent) times(t *testing.T, topic string) map[int]int {
 	return times
 }
 
-// plain is the kind of an error, for counting.
+// plain returns a short label by which errors are counted.
 func plain(err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p.Code
@@ -241,9 +246,9 @@ func plain(err error) string {
 	return fmt.Sprintf("%.80s", err)
 }
 
-// TestAppHostsAreKilled lets clients write to an app through a balancer while one instance after the other is killed and started again, and the
-// database fails over. Each letter acts once if it was acknowledged, and once at most in any case; those of one client on a topic act in their
-// order. Answers come at once, as a stream, or later from a worker of any instance.
+// TestAppHostsAreKilled sends messages to an app through a load balancer, while instances are killed and restarted and the database fails
+// over. An acknowledged message must be processed exactly once, and any other at most once. One client's messages on a topic must be
+// processed in order. The test covers immediate, streamed and queued handling.
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -run TestAppHostsAreKilled -args -hosts=4 -hosts.time=1m
 func TestAppHostsAreKilled(t *testing.T) {
@@ -254,7 +259,7 @@ func TestAppHostsAreKilled(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	var running, writing sync.WaitGroup
 	t.Cleanup(func() { end(); running.Wait() })
-	// It takes an instance some 10 seconds to find out that another one is gone, and the others may not live that long.
+	// One instance is never killed. Detecting a dead instance takes about 10 seconds, and the others may not live that long.
 	running.Go(func() { site.keepAlive(ctx, t, o, "steady", false) })
 	for i := range *hosts {
 		running.Go(func() { site.keepAlive(ctx, t, o, fmt.Sprintf("host-%d", i), true) })
@@ -308,6 +313,6 @@ func TestAppHostsAreKilled(t *testing.T) {
 	t.Logf("%d instances, killed %d times, %s: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
 		*hosts+1, site.kills.Load(), failovers, letters, failures, longest, disorder, doubles)
 	if letters[atOnce] < 10 || letters[streamed] < 10 || letters[later] < 10 || site.kills.Load() == 0 {
-		t.Error("too little has happened to mean anything")
+		t.Error("too little activity: want at least 10 messages on each topic, and one killed instance")
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/integration/internal/benchtest"
 )
 
-// BenchmarkCostOfHosts says what calls cost on one, two and four function hosts. It judges nothing: compare processor time, since all of it
-// shares one machine.
+// BenchmarkCostOfHosts measures the cost of calls with one, two and four function hosts. All processes share one machine, so compare the
+// processor time rather than the rate.
 //
 //	go test -v ./integration/hosts -run '^$' -bench CostOfHosts -benchtime 1x
 func BenchmarkCostOfHosts(t *testing.B) {
@@ -34,6 +34,7 @@ func BenchmarkCostOfHosts(t *testing.B) {
 
 const costCallers = 8
 
+// cost deploys projects, calls one function of them concurrently, and logs the rate and the processor time for each call.
 func (s *functionSite) cost(t testing.TB, hosts int, name, function string, projects int) {
 	t.Helper()
 	_, owner, err := ed25519.GenerateKey(nil)

@@ -17,10 +17,11 @@ import (
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -timeout 30m -run 'Test(Function|App)HostsAreKilled' -args -hosts=16 -hosts.time=1m -hosts.patroni=kill,freeze,switchover
 var hostsPatroni = flag.String("hosts.patroni", "", "run the database under Patroni, and do this to its primary, one after the other: kill,freeze,switchover")
 
-// failing is a database that changes its primary.
+// failing is a replicated PostgreSQL database whose primary the test can replace.
 type failing struct {
 	url string
-	// fail has that happen, and tells what it was. It calls served when a new primary is there, which waits until clients get answers again.
+	// fail replaces the primary, and returns a description for the log. After each promotion it calls served, which must wait until clients get
+	// responses again.
 	fail func(served func()) string
 }
 
@@ -40,7 +41,7 @@ func startFailing(t testing.TB) failing {
 	}}
 }
 
-// patroniFaults end the primary's time. Each returns what brings the machine back.
+// patroniFaults are the ways to make Patroni replace the primary. Each returns a function that brings the old primary back.
 var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgrestest.Member) (mend func()){
 	"kill": func(t testing.TB, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
 		primary.Kill(t)
@@ -87,7 +88,8 @@ func startPatroni(t testing.TB, faults []string) failing {
 	}}
 }
 
-// grows returns what waits until a count of answers has grown by more than the requests that were under way.
+// grows returns a function that waits until clients are served again. It waits for more new responses than there are clients, because each
+// client may have had one request in flight.
 func grows(t *testing.T, answers func() int, clients int) func() {
 	return func() {
 		t.Helper()

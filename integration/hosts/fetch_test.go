@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// records is a web service that keeps JSON under keys, for those who have its token.
+// records is a fake web service that stores JSON by URL. It requires a bearer token.
 type records struct {
 	mu   sync.Mutex
 	kept map[string]json.RawMessage
@@ -49,7 +49,8 @@ func (s *records) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"stored":%d}`, len(raw))
 }
 
-// TestFetchEndToEnd: a function of a project calls a web service, which its project lists and the operator allows, and no other.
+// TestFetchEndToEnd checks that a function can call a web service that the operator allows, but only after its project lists that service
+// too.
 func TestFetchEndToEnd(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

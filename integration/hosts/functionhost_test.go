@@ -19,10 +19,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// functionsImage is the code of all function hosts.
+// functionsImage is the name of the simulated image of these function hosts.
 const functionsImage = "functions"
 
-// functionHost is one process: an enclave that serves functions until it is killed. It tells its address.
+// functionHost is the main function of a child process that runs a function host in a simulated enclave. It prints its URL, and serves
+// until it is killed.
 func functionHost(ctx context.Context, o *hostOrder) error {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {

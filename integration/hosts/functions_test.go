@@ -29,7 +29,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// callsLedger counts how often each number of each caller was added, and in which order.
+// This file has TestFunctionHostsAreKilled, and three fixtures that other tests share: balancer, functionSite and callRecorder. doc.go has
+// an overview.
+
+// callsLedger is the project that most tests deploy. add counts how often each caller's numbered call has run, and returns that caller's
+// previous number. times returns the count.
 const callsLedger = `
 export async function add(caller, number) {
 	const last = await kv.get('last/' + caller, 'json') ?? 0;
@@ -43,27 +47,28 @@ export async function nothing() {}
 export async function ticks() { return await kv.get('ticks', 'json') ?? 0; }
 `
 
-// balancer sends each request to any host that is there.
+// balancer is an http.RoundTripper that acts as a load balancer. It sends each request to a random host, and retries if it cannot connect.
 type balancer struct {
 	mu    sync.Mutex
-	hosts map[string]string // by machine
+	hosts map[string]string // URLs by machine
 	pids  map[string]int
 	kills atomic.Int64
-	least int // hosts that serve at any time: others are killed
+	least int // a host is killed only while more than this many serve
 }
 
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
 type functionSite struct {
 	*balancer
 	database failing
-	server   *postgrestest.Server // where it does not fail
+	server   *postgrestest.Server // set only if the database has no standby
 	world    *sim.World
 	cluster  *simcluster.Cluster
 	order    hostOrder // of its hosts
 	end      func()
 }
 
-// startFunctionSite starts a site whose hosts are killed and started again, or not.
+// startFunctionSite starts a site, and waits for its hosts. If kill is true, hosts are killed and restarted at random, and the database can
+// fail over.
 func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 	t.Helper()
 	dir := t.TempDir()
@@ -110,7 +115,7 @@ func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 	return s
 }
 
-// wrongClock is how far the clock of a host is off: that of one in four is, by a minute, ahead and behind in turns.
+// wrongClock returns the clock error of a host. Every fourth host is off by a minute, alternately ahead and behind.
 func wrongClock(host int) time.Duration {
 	if host%4 != 3 {
 		return 0
@@ -118,7 +123,7 @@ func wrongClock(host int) time.Duration {
 	return time.Minute * time.Duration(1-2*(host/4%2))
 }
 
-// wrongClocks is how many of the first hosts have one.
+// wrongClocks returns how many of the hosts have a wrong clock.
 func wrongClocks(hosts int) (n int) {
 	for i := range hosts {
 		if wrongClock(i) != 0 {
@@ -128,6 +133,7 @@ func wrongClocks(hosts int) (n int) {
 	return n
 }
 
+// set sets the URL of a machine's host. An empty URL removes the host.
 func (b *balancer) set(machine, at string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -144,7 +150,7 @@ func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
 		if e, ok := errors.AsType[*net.OpError](err); !ok || e.Op != "dial" || r.Context().Err() != nil {
 			return resp, err
 		}
-		if r.Body, err = r.GetBody(); err != nil { // nobody has seen it
+		if r.Body, err = r.GetBody(); err != nil { // no host has received the request, so a retry is safe
 			return nil, err
 		}
 	}
@@ -174,9 +180,9 @@ func (b *balancer) try(r *http.Request) (*http.Response, error) {
 // toHosts keeps a connection for each caller, as real balancers do.
 var toHosts = &http.Transport{MaxIdleConnsPerHost: 100, IdleConnTimeout: 90 * time.Second}
 
-// TestFunctionHostsAreKilled lets callers change data through a balancer while one function host after the other is killed and started
-// again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case. The acknowledged calls of
-// one caller happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
+// TestFunctionHostsAreKilled changes data through a load balancer, while function hosts are killed and restarted and the database fails
+// over. An acknowledged call must run exactly once, and any other at most once. One caller's acknowledged calls must run in order. Every
+// fourth host has a wrong clock, which must not make a schedule run more often.
 func TestFunctionHostsAreKilled(t *testing.T) {
 	testtier.Long(t)
 	site := startFunctionSite(t, *hosts, true)
@@ -216,20 +222,20 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: outcomes %v, the longest wait %v; violations: %d\n    %s",
 		*hosts, wrongClocks(*hosts), kills, failovers, told.outcomes, told.longest.Round(time.Millisecond), told.violations, told.reasons())
 	if strings.Contains(told.reasons(), string(functions.CodeStorageRolledBack)) {
-		t.Error("callers were told of an older state of the database, and the failover has lost nothing")
+		t.Error("callers got a rollback error, although the failover lost no data")
 	}
 	if told.done < 20 {
-		t.Error("too little has happened to mean anything")
+		t.Error("too little activity: want at least 20 successful calls")
 	}
 }
 
-// insist does something until it succeeds, because hosts may be killed meanwhile.
+// insist repeats do until it succeeds, and fails the test after harness.Timeout.
 func insist(t testing.TB, do func() error) {
 	t.Helper()
 	limit := time.Now().Add(harness.Timeout)
 	for err := do(); err != nil; err = do() {
 		if time.Now().After(limit) {
-			t.Fatal(err)
+			t.Fatalf("still failing at the timeout: %v", err)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
@@ -259,7 +265,7 @@ func (s *functionSite) target(t testing.TB, owner ed25519.PrivateKey, project st
 	return functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(callsLedger))}
 }
 
-// keepAlive runs a host until ctx ends. With often, it kills it now and then, and starts it again.
+// keepAlive runs a host until ctx ends, and restarts it when it exits. With killRandomly, it also kills the host at random times.
 func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, machine string, often bool) {
 	for ctx.Err() == nil {
 		alive, kill := context.WithCancel(ctx)
@@ -268,7 +274,7 @@ func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, mac
 			b.mu.Lock()
 			b.pids[machine] = pid
 			b.mu.Unlock()
-			if often { // from when it serves: a busy machine starts hosts slowly
+			if often { // the timer starts only now, because a busy machine starts hosts slowly
 				time.AfterFunc(*hostsTime/4+rand.N(*hostsTime/2), func() { b.killWhenSpared(alive, machine, kill) })
 			}
 		})
@@ -287,7 +293,7 @@ func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, mac
 	}
 }
 
-// killWhenSpared kills a host as soon as enough others serve, unless its life has ended.
+// killWhenSpared kills a host as soon as enough other hosts serve. It gives up when ctx ends.
 func (b *balancer) killWhenSpared(life context.Context, machine string, kill func()) {
 	for life.Err() == nil {
 		b.mu.Lock()
@@ -307,7 +313,7 @@ func (b *balancer) killWhenSpared(life context.Context, machine string, kill fun
 	}
 }
 
-// tally is what callers were told.
+// tally makes numbered calls to callsLedger, and records the outcomes that the callers see.
 type tally struct {
 	mu                       sync.Mutex
 	calls                    map[string][]outcome
@@ -317,14 +323,15 @@ type tally struct {
 	outcomes                 map[functions.Outcome]int
 }
 
+// outcome is what a client knows about one call or message. If neither flag is set, the outcome is unknown.
 type outcome struct {
 	number int
-	done   bool
+	done   bool // it was acknowledged
 	never  bool // it was refused
 }
 
-// call adds one number after the other, and begins no further one when ctx has ended. Each answer names the call that ran before it. That is
-// the last acknowledged one, or one with an unknown outcome. Such a call may run late, but only one answer can name it.
+// call calls add with increasing numbers until ctx ends. Each response names the call that ran before it. That must be the last
+// acknowledged call, or one with an unknown outcome. Such a call may run late, but only one response may name it.
 func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
 	unknown := map[int]bool{}
 	for n, last := 1, 0; ctx.Err() == nil; n++ {
@@ -334,7 +341,7 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		took := time.Since(begin)
 		a.mu.Lock()
 		word := functions.OutcomeOf(err)
-		// These hosts are honest, so their refusals in the clear must be true, too.
+		// These hosts are honest, so even their unauthenticated refusals must be true.
 		o := outcome{n, word == functions.OutcomeHappened, word == functions.OutcomeNotHappened || err != nil && !errors.Is(err, functions.ErrUnknown)}
 		if a.calls == nil {
 			a.calls, a.errors, a.outcomes = map[string][]outcome{}, map[string]int{}, map[functions.Outcome]int{}
@@ -367,7 +374,7 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 	}
 }
 
-// busyPause is how long callers wait who were told that the site is busy.
+// busyPause is how long a caller waits after ErrBusy.
 const busyPause = 500 * time.Millisecond
 
 // answered is how many calls have succeeded.
@@ -377,7 +384,7 @@ func (a *tally) answered() int {
 	return a.done
 }
 
-// reasons are what callers were told of failures, and how often.
+// reasons lists the callers' errors with their counts.
 func (a *tally) reasons() string {
 	var lines []string
 	for text, n := range a.errors {
@@ -387,7 +394,7 @@ func (a *tally) reasons() string {
 	return strings.Join(lines, "\n    ")
 }
 
-// check looks how often each call has happened.
+// check reads how often each call has run, and compares that with the outcome that its caller saw.
 func (a *tally) check(t *testing.T, c *functions.Client) {
 	t.Helper()
 	for caller, calls := range a.calls {
@@ -409,8 +416,9 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 	}
 }
 
-// checkSchedule looks how often a schedule for each minute has run: once at most for each minute that has begun on the clock of any host.
-// With sixteen hosts or more it waits for the first run. Dead processes own the schedule for a part of the time, and a clock may be ahead.
+// checkSchedule checks that an every-minute schedule has run at most once for each minute that has begun on any host's clock. With sixteen
+// hosts or more, it also waits for the first run. That can take minutes, because killed hosts own the schedule for part of the time, and a
+// clock may be ahead.
 func (a *tally) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
 	t.Helper()
 	const manyHosts, firstRun = 16, 5 * time.Minute

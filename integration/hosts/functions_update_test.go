@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// TestFunctionHostUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade function hosts": a project moves from a host whose
-// keys belong to one build to one whose keys belong to a policy, and from then on builds follow each other over the same files.
+// TestFunctionHostUpdate follows "Upgrade function hosts" in docs/how-to/upgrading.md. A project migrates from a host whose keys are bound
+// to its build to one whose keys are bound to a policy. After that, a new build can take over the same files, and a revoked build cannot.
 func TestFunctionHostUpdate(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestFunctionHostUpdate(t *testing.T) {
 	second, third := w.HostPolicyEntry("2"), w.HostPolicyEntry("3")
 	runtime := w.ApprovePolicy(alice, document(second))
 
-	// A host as it has always been: only this very build opens what it stores.
+	// The first host has no policy, so only this exact build can decrypt its data.
 	w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
 	w.DeployPasswordManager(t)
 	from := "http://" + texttest.ReadSetting(t, filepath.Join(w.Dir, "fn.yaml"), "api: ")
@@ -52,13 +52,13 @@ func TestFunctionHostUpdate(t *testing.T) {
 	entry := []string{"claviger", "fn", "call", "--dir", "passwords", "--sim", "world.json", "get", `"my long token"`, `"example.org"`}
 	want := "{\"user\":\"ada\",\"password\":\"hunter2\"}\n"
 	if r := w.Run(entry...); r.Stdout != want {
-		t.Fatalf("after the move: %+v", r)
+		t.Fatalf("read the entry after the migration: got %+v, want the stored password", r)
 	}
 
-	// The build after that takes over the files. Callers see that nobody answers for a moment, and nothing else.
+	// The third build takes over the files. Callers may see connection errors for a moment, but no other errors.
 	w.WriteHostConfig("third.yaml", "3", "data/policy", runtime, harness.Address(t), harness.Address(t))
 	if r := w.Run("claviger-fn-sim", "third.yaml"); r.Code == 0 || !strings.Contains(r.Stderr, "allow 1") {
-		t.Errorf("a build that the policy does not name yet: %+v", r)
+		t.Errorf("start a build that the policy does not allow yet: got %+v, want a refusal", r)
 	}
 	w.ApprovePolicy(alice, document(second, third))
 	w.WriteHostConfig("third.yaml", "3", "data/policy", runtime, api, admin)
@@ -69,19 +69,19 @@ func TestFunctionHostUpdate(t *testing.T) {
 	w.StartDaemon("msg=ready", "claviger-fn-sim", "third.yaml")
 	stop()
 
-	// The second build is shut out, with the files on its disk.
+	// Once revoked, the second build cannot start, although it has the files.
 	w.ApprovePolicy(alice, document(third))
 	w.WriteHostConfig("second.yaml", "2", "data/policy", runtime, harness.Address(t), harness.Address(t))
 	if r := w.Run("claviger-fn-sim", "second.yaml"); r.Code == 0 || !strings.Contains(r.Stderr, "policy denied") {
-		t.Errorf("a build that was shut out: %+v", r)
+		t.Errorf("start a revoked build: got %+v, want a policy denial", r)
 	}
 }
 
-// callers call at the same time while a host is replaced.
+// callers is the number of concurrent callers while a host is replaced.
 const callers = 6
 
-// callAgainAndAgain calls until stop, which waits for three more answers to each caller. Each answer is the right one, or nobody answers. It
-// returns once everybody has had an answer.
+// callAgainAndAgain runs the command in a loop in each caller. Every run must print want, or fail with a connection error. The function
+// returns once each caller has had a response. stop waits for three more responses to each.
 func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (stop func()) {
 	ctx, cancel := context.WithCancel(w.T.Context())
 	var work, begun sync.WaitGroup

@@ -31,14 +31,14 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// BenchmarkRegisters compares stores that share one register, as the projects of function hosts do, with stores that have one each. Each store is
-// busy: a look and a commit follow each other, as in a call that writes. Both sides run in turns, with the same hosts, database and three key
-// nodes, all of them processes of their own.
+// BenchmarkRegisters compares stores that share one rollback register, as the projects of function hosts do, with stores that have one
+// each. Every store alternates between a read and a commit, like a call that writes. The two variants take turns on the same host
+// processes, database and three key nodes.
 //
 //	go test ./integration/hosts -run '^$' -bench Registers -benchtime 5x -v
 //
-// Each -of-own is what the shared register costs, divided by what registers of their own cost: processor time of all for a commit, and the median
-// time that a commit takes.
+// The metrics are ratios of the shared variant to the other: cpu-of-own for the total processor time of a commit, and time-of-own for its
+// median latency.
 func BenchmarkRegisters(b *testing.B) {
 	dir := b.TempDir()
 	server := postgrestest.Start(b, "max_connections=300")
@@ -64,7 +64,7 @@ func BenchmarkRegisters(b *testing.B) {
 				o.Machine = fmt.Sprintf("host-%d-%d-%d", n, b.N, i)
 				hosts = append(hosts, startWriting(b, o))
 			}
-			// What the nodes do anyway belongs to neither side.
+			// Measure the idle cost, to subtract it from both variants.
 			idle := costOf(b, server, hosts, func() { time.Sleep(writingTime) })
 			var cost, took [2][]float64
 			var commits, swaps [2]int64
@@ -90,13 +90,13 @@ func BenchmarkRegisters(b *testing.B) {
 
 const writingTime = 2 * time.Second
 
-// written is what hosts tell of one turn.
+// written is a host's report about one period of writing.
 type written struct {
 	Commits, Swaps int64
 	Median         float64 // seconds
 }
 
-// writingHost is a process with stores that write when they are told to.
+// writingHost is a child process that runs writeStores.
 type writingHost struct {
 	*processtest.Process
 	orders io.Writer
@@ -120,12 +120,12 @@ func startWriting(b *testing.B, o hostOrder) *writingHost {
 	}
 	b.Cleanup(h.Kill)
 	if line := <-h.says; line != "ready" {
-		b.Fatalf("a host says %q", line)
+		b.Fatalf("the host printed %q, want ready", line)
 	}
 	return h
 }
 
-// write lets the stores of all hosts write for a while.
+// write makes all hosts write for writingTime to the stores of one variant, "own" or "shared", and combines their reports.
 func write(b *testing.B, hosts []*writingHost, side string) (all written) {
 	b.Helper()
 	for _, h := range hosts {
@@ -143,7 +143,7 @@ func write(b *testing.B, hosts []*writingHost, side string) (all written) {
 	return all
 }
 
-// costOf returns the processor time that this process, which has the nodes, the hosts and the database take meanwhile.
+// costOf returns the processor time that the hosts, the database and this process use while do runs. The key nodes run in this process.
 func costOf(b *testing.B, server *postgrestest.Server, hosts []*writingHost, do func()) time.Duration {
 	b.Helper()
 	all := func() (sum time.Duration) {
@@ -161,7 +161,7 @@ func costOf(b *testing.B, server *postgrestest.Server, hosts []*writingHost, do 
 	return all() - before
 }
 
-// backends are the processes of a database.
+// backends returns the ids of the database's processes.
 func backends(b *testing.B, server *postgrestest.Server) (pids []int) {
 	b.Helper()
 	raw, err := os.ReadFile(filepath.Join(server.Dir, "data", "postmaster.pid"))
@@ -198,7 +198,8 @@ func (c swapCounter) Swap(ctx context.Context, version uint64, digest [32]byte) 
 	return c.RemovableRegister.Swap(ctx, version, digest)
 }
 
-// writeStores is a host with stores that have registers of their own, and as many that share one. It writes as its input says.
+// writeStores is the main function of the benchmark's child processes. It opens the stores of both variants. For each input line, "own" or
+// "shared", it writes to those stores and prints a report.
 func writeStores(ctx context.Context, o *hostOrder) error {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {
@@ -260,7 +261,7 @@ func writeStores(ctx context.Context, o *hostOrder) error {
 	if err != nil {
 		return err
 	}
-	for _, all := range stores { // what happens once, such as moving under the shared register, does not count
+	for _, all := range stores { // warm up, to exclude one-time work such as joining the shared register
 		if _, err := writeFor(ctx, all, 0); err != nil {
 			return err
 		}
@@ -280,7 +281,7 @@ func writeStores(ctx context.Context, o *hostOrder) error {
 	return nil
 }
 
-// writeFor looks into each store and changes it, again and again, at least once.
+// writeFor reads and updates all stores concurrently for the given time, and at least once.
 func writeFor(ctx context.Context, stores []*persist.Map, last time.Duration) (w written, err error) {
 	var mu sync.Mutex // guards times and err
 	var times []float64

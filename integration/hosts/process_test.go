@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// live runs a host on a machine until ctx ends or, where life is not 0, that long after the host has begun to speak. The host must not end by
-// itself; *exec.ExitError is how it did.
+// live starts the test binary as a host, and passes each line of its output to onLine. It kills the host when ctx ends or, if lifetime is
+// not 0, that long after the first line. If the host exits by itself, the error wraps the exit error.
 func (o hostOrder) live(ctx context.Context, machine string, life time.Duration, each func(pid int, line string)) error {
 	o.Machine = machine
 	raw, err := json.Marshal(o)
@@ -26,7 +26,7 @@ func (o hostOrder) live(ctx context.Context, machine string, life time.Duration,
 	var errs strings.Builder
 	p := &processtest.Process{Cmd: exec.CommandContext(ctx, os.Args[0])}
 	p.Cmd.Env, p.Cmd.Stderr = append(os.Environ(), hostVariable+"="+string(raw)), &errs
-	speaks := sync.OnceFunc(func() { // not from its start: a busy machine starts hosts slowly
+	speaks := sync.OnceFunc(func() { // at the first line, because a busy machine starts hosts slowly
 		if life > 0 {
 			time.AfterFunc(life, kill)
 		}

@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// TestFunctionsAfterARotation: a function host keeps its projects through a rotation, its next start and the next deployment.
+// TestFunctionsAfterARotation checks that a project keeps its data through a key rotation, the host's next restart, and the next
+// deployment.
 func TestFunctionsAfterARotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -42,7 +43,7 @@ func TestFunctionsAfterARotation(t *testing.T) {
 		t.Helper()
 		r := w.Run("claviger", "fn", "call", "--dir", "passwords", "--sim", "world.json", "get", `"my long token"`, `"example.org"`)
 		if r.Stdout != "{\"user\":\"ada\",\"password\":\"hunter2\"}\n" {
-			t.Errorf("%s: %+v", when, r)
+			t.Errorf("read the entry %s: got %+v, want the stored password", when, r)
 		}
 	}
 	entry("before the rotation")
@@ -56,7 +57,7 @@ func TestFunctionsAfterARotation(t *testing.T) {
 	w.StartDaemon("msg=ready", "claviger-fn-sim", "host.yaml")
 	entry("after the next start of the host")
 	if r := w.Run("claviger", "fn", "deploy", "--dir", "passwords", "--sim", "world.json"); r.Code != 0 {
-		t.Errorf("the owner deploys again: %+v", r)
+		t.Errorf("deploy after the rotation: got %+v, want exit code 0", r)
 	}
 	entry("after the next deployment")
 }

@@ -19,19 +19,23 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// A shut-out build may know the token of an earlier mover. So a rotation ends an open move of the script, and the refusals lead to a new one.
+// TestRotationEndsAMove checks that a key rotation invalidates an unfinished migration that uses the mover script, the method for older
+// hosts. A revoked build might know that script's token. The owner must be able to undo the migration and start a new one.
 func TestRotationEndsAMove(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	rotateInAMove(t, true)
 }
 
+// TestMoveGoesOnAfterARotation checks that an unfinished migration between current hosts can be resumed after a key rotation.
 func TestMoveGoesOnAfterARotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	rotateInAMove(t, false)
 }
 
+// rotateInAMove interrupts 'fn move' between two hosts, rotates the keys, and then completes the migration. With byScript, the destination
+// appears to have an old API revision, so the command falls back to the mover script.
 func rotateInAMove(t *testing.T, byScript bool) {
 	w := testcluster.New(t)
 	w.StartNode("a", "--genesis")
@@ -56,6 +60,7 @@ func rotateInAMove(t *testing.T, byScript bool) {
 	fn(0, "", "deploy", hosts[0])
 	fn(0, "", "call", hosts[0], "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
 
+	// A proxy in front of the destination fails one request of the migration.
 	target, err := url.Parse(hosts[1])
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +74,7 @@ func rotateInAMove(t *testing.T, byScript bool) {
 	}
 	var orders atomic.Int32
 	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Header.Del("Upgrade")                                                                                          // calls in frames would pass unseen
+		r.Header.Del("Upgrade")                                                                                          // the proxy could not inspect calls on an upgraded connection
 		if strings.HasSuffix(r.URL.Path, "/complete") || !byScript && r.URL.Path == "/v1/orders" && orders.Add(1) == 3 { // the first page
 			http.Error(w, "the network fails", http.StatusBadGateway)
 			return

@@ -28,12 +28,12 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// databasePassword is in every URL. The server does not ask for it.
+// databasePassword is added to every database URL, to check that it appears in no output, log or backup. The server does not require it.
 const databasePassword = "correct-horse-battery"
 
 func withPassword(url string) string { return url + "&password=" + databasePassword }
 
-// types runs a command as people do, and puts it into the log of the test.
+// types runs claviger, and logs and returns its output. It requires the exit code, and that the output does not contain the password.
 func (s *daemonSite) types(t *testing.T, code int, args ...string) string {
 	t.Helper()
 	r := s.Run(append([]string{"claviger"}, args...)...)
@@ -45,7 +45,8 @@ func (s *daemonSite) types(t *testing.T, code int, args ...string) string {
 	return said
 }
 
-// restores checks a backup, and restores it into a new database on a new server, behind PgBouncer. The old server is lost.
+// restores checks a backup, replaces the database server with an empty one, and restores the backup through PgBouncer. On the way, it
+// checks that a restore refuses a used database, a directory, and a damaged backup.
 func (s *daemonSite) restores(t *testing.T, file string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.Dir, file))
@@ -53,7 +54,7 @@ func (s *daemonSite) restores(t *testing.T, file string) {
 		t.Fatalf("the backup has the password, or is not there: %v", err)
 	}
 	if said := s.types(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
-		t.Error("it does not say that changes are lost")
+		t.Error("'backup check' does not warn that a restore must be approved")
 	}
 	s.types(t, 2, "backup", "restore", file, s.store)
 	s.types(t, 2, "backup", "restore", file, "data/restored")
@@ -63,21 +64,21 @@ func (s *daemonSite) restores(t *testing.T, file string) {
 	raw[len(raw)/3] ^= 1
 	s.WriteFile("damaged.backup", string(raw))
 	if said := s.types(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(said, "damaged") {
-		t.Error("it does not say that the backup is damaged")
+		t.Error("'backup restore' does not report that the backup is damaged")
 	}
 	s.types(t, 0, "backup", "restore", file, withPassword(s.server.Pooler(t))+"&default_query_exec_mode=cache_describe")
 }
 
-// acceptsAll is the command that a process names while it waits on a restored database.
+// acceptsAll matches the command that a process suggests while it waits for approval of a restored database.
 var acceptsAll = regexp.MustCompile(`claviger (cluster registers --accept-all [\w.]+)`)
 
-// acceptAll gives the one command that the processes name, and waits until all of them are ready.
+// acceptAll runs the command that the waiting processes suggest, once, and waits until all of them are ready.
 func (s *daemonSite) acceptAll(t *testing.T, waiting ...*processtest.Process) {
 	t.Helper()
 	var command []string
 	for _, p := range waiting {
 		if command = acceptsAll.FindStringSubmatch(p.Tail()); command == nil || strings.Contains(p.Tail(), "msg=ready") {
-			t.Fatalf("it does not wait, or names no command: %s", p.Tail())
+			t.Fatalf("want the process to wait for approval and suggest a command, got: %s", p.Tail())
 		}
 	}
 	t.Log(waiting[0].Tail())
@@ -90,8 +91,8 @@ func (s *daemonSite) acceptAll(t *testing.T, waiting ...*processtest.Process) {
 	}
 }
 
-// TestBackupOfFunctionHosts: two hosts are backed up under calls, and lost with their database. Two other hosts go on from the backup after one
-// statement. With -v it shows what people type.
+// TestBackupOfFunctionHosts backs up two hosts under load, and then destroys them and their database. Two new hosts must resume from the
+// backup after one signed statement, with a consistent snapshot of both projects. With -v, the test prints the operator's commands.
 func TestBackupOfFunctionHosts(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -147,13 +148,13 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 		waiting = append(waiting, s.StartDaemon("waiting for approval", "claviger-fn-sim", name+".yaml"))
 		s.set(name, "http://"+api)
 		if ready, alert := s.missing(name); !acceptsAll.MatchString(ready) || alert != "operators" {
-			t.Errorf("/readyz says %q, and %q is missing", ready, alert)
+			t.Errorf("/readyz returned %q and claviger_missing has %q, want the command to approve and operators", ready, alert)
 		}
 	}
 	s.acceptAll(t, waiting...)
 	var had [2]int
 	for i, name := range []string{"first", "second"} {
-		c := s.client(t, name, callsLedger) // which has seen nothing
+		c := s.client(t, name, callsLedger) // a new client, which has not seen the newer state
 		for n := 1000_000; n < 1000_004; n++ {
 			before, err := add(c, n)
 			if had[i] == 0 {
@@ -167,12 +168,13 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 		}
 	}
 	if had[1] < least || had[0] > most || had[0] != had[1] && had[0] != had[1]+1 {
-		t.Errorf("the projects had %v. The backup began after %d, and ended before %d", had, least, most+1)
+		t.Errorf("the restored projects end at %v, want one snapshot from between calls %d and %d", had, least, most+1)
 	}
 	s.types(t, 0, "backup", "create", "data/fn-2", "tuesday.backup")
 }
 
-// instance starts an instance of the app of appHost, and returns when its log has a text. It joins the balancer when it serves.
+// instance starts an instance of the app in apphosts_test.go, and waits for a text in its log. The instance joins the balancer once it
+// listens.
 func (s *daemonSite) instance(t *testing.T, name, until string) *processtest.Process {
 	t.Helper()
 	order, err := json.Marshal(hostOrder{App: true, Machine: name, Database: s.store, World: filepath.Join(s.Dir, "world.json"), Cluster: filepath.Join(s.Dir, "cluster.json")})
@@ -192,7 +194,7 @@ func (s *daemonSite) instance(t *testing.T, name, until string) *processtest.Pro
 	harness.Supervise(t, name, p)
 	s.await(t, name+" says "+until, func() bool { return strings.Contains(p.Tail(), until) || !p.Lives() })
 	if !p.Lives() {
-		t.Fatal(p.Tail())
+		t.Fatalf("the app instance has exited:\n%s", p.Tail())
 	}
 	return p
 }
@@ -212,7 +214,7 @@ func TestBackupOfAppInstances(t *testing.T) {
 	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
 	constraint, bad := policy.ParseConstraint(sim.App(ledgerApp).Constraint())
 	if err != nil || bad != nil {
-		t.Fatal(err, bad)
+		t.Fatalf("create the verifier: %v; parse the constraint: %v", err, bad)
 	}
 	c, err := client.New(client.Config{Host: &client.HTTP{URL: "http://site/enclave", Client: &http.Client{Transport: anyInstance{s.balancer}}}, Verifier: verifier, Constraint: constraint})
 	if err != nil {
@@ -227,7 +229,7 @@ func TestBackupOfAppInstances(t *testing.T) {
 	writing.Go(func() {
 		for n := 1; ctx.Err() == nil; n++ {
 			if _, err := ada.send(t.Context(), atOnce, n); err != nil {
-				t.Errorf("a letter beside the backup: %v", err)
+				t.Errorf("send a message during the backup: %v", err)
 				return
 			}
 			count.Store(int64(n))
@@ -249,7 +251,7 @@ func TestBackupOfAppInstances(t *testing.T) {
 	s.acceptAll(t, s.instance(t, "app-2", "waiting for approval"), s.instance(t, "app-3", "waiting for approval"))
 	s.await(t, "both serve", func() bool { return s.size() == 2 })
 	if _, err := ada.send(t.Context(), atOnce, 1000_000); !errors.Is(err, client.ErrRolledBack) {
-		t.Errorf("a client that has seen more: %v", err)
+		t.Errorf("send from a client that has seen newer data: got %v, want ErrRolledBack", err)
 	}
 	if err := ada.Resume(t.Context(), atOnce); err != nil {
 		t.Fatal(err)
@@ -258,6 +260,6 @@ func TestBackupOfAppInstances(t *testing.T) {
 		t.Errorf("the app had %d. The backup began after %d, and ended before %d: %v", had, least, most+1, err)
 	}
 	if before, err := ada.send(t.Context(), atOnce, 1000_002); err != nil || before != 1000_001 {
-		t.Errorf("the next letter came after %d: %v", before, err)
+		t.Errorf("the next message followed %d with error %v, want 1000001", before, err)
 	}
 }

@@ -28,6 +28,9 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
+// This file has two benchmarks on a daemonSite. BenchmarkRotation measures a key rotation under load. BenchmarkSizes measures the resources
+// that a call uses, for capacity planning.
+
 var (
 	rotationProjects = flag.Int("rotation.projects", 1000, "projects of the host that BenchmarkRotation rotates")
 	rotationMiB      = flag.Int("rotation.mib", 1024, "their data. The first project has a quarter of it")
@@ -115,7 +118,7 @@ func statesOf(b *testing.B, clients []*functions.Client) (states []string) {
 	return states
 }
 
-// aboutKeys has the approver of underPolicy sign a command of 'claviger key'.
+// aboutKeys runs a subcommand of 'claviger key' for the policy of underPolicy, and submits it with the approver's signature.
 func (s *daemonSite) aboutKeys(t testing.TB, command ...string) {
 	s.Claviger(slices.Concat([]string{"key"}, command, []string{"ops/functions", "--sim", "world.json", "--out", "keys.json"})...)
 	text, err := os.ReadFile(filepath.Join(s.Dir, "keys.json"))
@@ -167,21 +170,22 @@ func (s *daemonSite) reportCalls(b *testing.B, when string, clients []*functions
 		waits[len(waits)/2].Round(time.Millisecond/10), waits[len(waits)-1].Round(time.Millisecond), resident>>10)
 }
 
-// What one call costs, by part. Processor times are in milliseconds.
+// The indexes of a cost. Processor times are in milliseconds.
 const (
 	ofHosts    = iota // function hosts
 	ofDatabase        // PostgreSQL, all processes
 	ofNodes           // key nodes, all three
-	ofLog             // KiB that the database writes ahead
+	ofLog             // KiB of the database's write-ahead log
 	ofEntries         // entries in the log of the cluster
 	parts
 )
 
 var partNames = [parts]string{"hosts, ms", "database, ms", "key nodes, ms", "WAL, KiB", "raft entries"}
 
+// cost is the use of each resource.
 type cost [parts]float64
 
-// callKinds are what sites do: the function, and the projects and callers that share the load.
+// callKinds are the measured loads: a function, and the numbers of projects and callers.
 var callKinds = []struct {
 	name, function    string
 	projects, callers int
@@ -192,8 +196,8 @@ var callKinds = []struct {
 
 const sizesCallers = 16
 
-// BenchmarkSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
-// predict a mix on three hosts. docs/reference/benchmarks.md has the result.
+// BenchmarkSizes measures the cost of each kind of call with one, two and four function hosts. It fits a linear model, and compares its
+// prediction with a mixed load on three hosts. docs/reference/benchmarks.md has the result.
 //
 //	go test -v ./integration/hosts -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=3s
 func BenchmarkSizes(t *testing.B) {
@@ -209,7 +213,7 @@ func BenchmarkSizes(t *testing.B) {
 			clients = append(clients, s.deploy(t, fmt.Sprintf("sizes-%d", i), callsLedger, functions.Settings{}))
 		}
 		if hosts == 3 {
-			continue // the model does not know it
+			continue // reserved for testing the prediction
 		}
 		idle := s.idle(t, hosts)
 		for kind, k := range callKinds {
@@ -237,14 +241,15 @@ func BenchmarkSizes(t *testing.B) {
 		for kind, n := range share {
 			want += n * predict(points[kind], part, 3)
 		}
-		// Few writes share few commits.
+		// Infrequent writes are rarely grouped into one commit, so also predict with the cost of a single writer.
 		most := want + share[2]*(predict(points[4], part, 3)-predict(points[2], part, 3))
 		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
 			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
 	}
 }
 
-// predict draws a line through what was measured. Of the calls that come to one of n hosts, the share (n-1)/n is relayed to another one.
+// predict fits a line to the measurements by least squares, and evaluates it for a number of hosts. The variable is the share of relayed
+// calls, which is (n-1)/n with n hosts.
 func predict(points map[int]cost, part, hosts int) float64 {
 	x := func(hosts int) float64 { return float64(hosts-1) / float64(hosts) }
 	var n, sx, sy, sxx, sxy float64
@@ -255,7 +260,7 @@ func predict(points map[int]cost, part, hosts int) float64 {
 	return (sy-slope*sx)/n + slope*x(hosts)
 }
 
-// idle is what the site uses in a second while nobody calls.
+// idle returns what the site uses in one second without calls.
 func (s *daemonSite) idle(t testing.TB, hosts int) (c cost) {
 	t.Helper()
 	before, began := s.spent(t), time.Now()
@@ -276,7 +281,7 @@ func (c cost) String() (text string) {
 	return text
 }
 
-// load lets callers call for a while and returns what each call has cost beside what the site uses anyway.
+// load runs callers for a while, and returns the cost of one call, without the idle cost. next chooses each call's index in callKinds.
 func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
 	t.Helper()
 	run := func(last time.Duration) int64 {
@@ -294,7 +299,7 @@ func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*func
 					if err == nil {
 						done.Add(1)
 					} else if !errors.Is(err, functions.ErrBusy) {
-						t.Error(err)
+						t.Errorf("a call under load failed: %v", err)
 						return
 					}
 				}
@@ -368,7 +373,7 @@ func (s *daemonSite) applied(t testing.TB) float64 {
 			return n
 		}
 	}
-	t.Fatal("the node says nothing about its log")
+	t.Fatal("the node does not export claviger_raft_applied_index")
 	return 0
 }
 
@@ -388,7 +393,7 @@ func parentOf(pid string) string {
 	return ""
 }
 
-// processorTime is what a process has taken, in milliseconds, and its children that have ended if that is asked for.
+// processorTime returns the processor time of a process in milliseconds, optionally including its exited children.
 func processorTime(t testing.TB, pid string, children bool) (ms float64) {
 	t.Helper()
 	f := statOf(pid)
@@ -409,7 +414,7 @@ func processorTime(t testing.TB, pid string, children bool) (ms float64) {
 	return ms
 }
 
-// machineBusy is the time that all processors have worked, whoever for.
+// machineBusy returns the total busy time of the machine's processors, for all processes.
 func machineBusy(t testing.TB) time.Duration {
 	t.Helper()
 	raw, err := os.ReadFile("/proc/stat")
@@ -419,7 +424,7 @@ func machineBusy(t testing.TB) time.Duration {
 	line, _, _ := strings.Cut(string(raw), "\n")
 	var ticks int64
 	for i, text := range strings.Fields(line)[1:] {
-		if n, err := strconv.ParseInt(text, 10, 64); err == nil && i != 3 && i != 4 && i < 7 { // idle and iowait; other machines' time; guests count twice
+		if n, err := strconv.ParseInt(text, 10, 64); err == nil && i != 3 && i != 4 && i < 7 { // without idle, iowait, steal and guest time
 			ticks += n
 		}
 	}

@@ -16,9 +16,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestFunctionHostsDuringDependencyFailures lets callers change data on three function hosts while the parts that these need go wrong, one after the other. What
-// callers were told must be true, hosts must say what they lack, and all of it must end by itself. One host reaches the database through
-// PgBouncer.
+// TestFunctionHostsDuringDependencyFailures changes data on four function hosts while the cluster or the database fails in several ways.
+// The outcomes that callers see must be true, the hosts must report the missing dependency, and they must recover without help, except from
+// a restored database. One host reaches the database through PgBouncer, and two through a proxy that can delay traffic.
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -run TestFunctionHostsDuringDependencyFailures
 func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
@@ -70,7 +70,7 @@ func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
 	t.Run("database restored", s.restored)
 }
 
-// lacks waits until hosts say that they miss a part, and lets that last.
+// lacks waits until all these hosts report the dependency as missing, and at least minDuration has passed.
 func (s *daemonSite) lacks(t *testing.T, d *badDay, part string, last time.Duration, hosts ...string) {
 	t.Helper()
 	begin := time.Now()
@@ -85,15 +85,15 @@ func (s *daemonSite) lacks(t *testing.T, d *badDay, part string, last time.Durat
 	})
 }
 
-// wants checks that callers have heard of it.
+// wants checks that at least one caller got this error code.
 func (d *badDay) wants(t *testing.T, code functions.Code) {
 	t.Helper()
 	if !strings.Contains(d.told.reasons(), "functions: "+string(code)) {
-		t.Errorf("no caller was told %s", code)
+		t.Errorf("no caller got the error %s", code)
 	}
 }
 
-// acceptance is the command that a refusal of old data names.
+// acceptance matches the command that a rollback error suggests.
 var acceptance = regexp.MustCompile(`claviger cluster registers --constraint '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
 
 // accept runs the command that a refusal names, as operators do.
@@ -106,7 +106,7 @@ func (s *daemonSite) accept(t *testing.T, refusal string) {
 	s.Claviger("cluster", "registers", "--constraint", m[1], "--name", m[2], "--accept", m[3], "--key", "operator.key", "--sim", "world.json")
 }
 
-// restored puts back an older state of the database while hosts are at work. They refuse it until operators accept it.
+// restored rolls the database back while the hosts run. They must refuse the old state until the operators accept it.
 func (s *daemonSite) restored(t *testing.T) {
 	c := s.deploy(t, "restored", callsLedger, functions.Settings{})
 	add := func() error {
@@ -138,7 +138,8 @@ func (s *daemonSite) restored(t *testing.T) {
 	})
 	s.lacks(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
 	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", list(said), list(d.ready), list(d.alerts), list(d.log))
-	// First the store of the hosts, which says how new each project is. A project that has a register of its own names another command.
+	// First accept the hosts' shared store, which records the version of each project. A project with its own rollback register needs a second
+	// command, below.
 	s.accept(t, s.ask("fn-0", "/readyz"))
 	for name, p := range s.daemon {
 		p.Kill()
@@ -159,13 +160,14 @@ func (s *daemonSite) restored(t *testing.T) {
 	}
 }
 
-// TestSiteScheduleOfAKilledHost kills a function host while it runs a schedule. Another one runs it again, and what it stores happens once.
+// TestSiteScheduleOfAKilledHost kills a function host while it runs a scheduled function. Another host must run the function again, and its
+// write must take effect once.
 func TestSiteScheduleOfAKilledHost(t *testing.T) {
 	testtier.Long(t)
 	const hosts = 3
 	began, answer := make(chan int, 16), make(chan struct{})
 	s := startDaemonSite(t)
-	// Each host lets functions call a server of its own, so a request says which one runs the function.
+	// Each host may fetch only from its own server, so the server that gets the request identifies the host.
 	var services []string
 	for i := range hosts {
 		service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -190,7 +192,7 @@ export async function look() {
 }`, strings.Join(services, "', '"))
 	c, first := s.client(t, "report", code), -1
 	for sequence := uint64(1); first < 0; sequence++ {
-		// The hosts' clock says that the next minute is near. A busy machine can miss it, and then deploys for another minute.
+		// Set the hosts' clock to ten seconds before a full minute. If a busy machine misses that minute, the loop tries again.
 		now := time.Now()
 		ahead := (110 - now.Second()) % 60
 		s.WriteFile("clock", fmt.Sprint(ahead))
@@ -225,6 +227,6 @@ export async function look() {
 	s.await(t, "the schedule has run", func() bool { return ticks() == "1" })
 	s.host(t, fmt.Sprintf("fn-%d", first), "", "")
 	if got := ticks(); got != "1" || len(began) > 0 || first == second {
-		t.Errorf("it has run %s times, by hosts %d, %d and %d others", got, first, second, len(began))
+		t.Errorf("the counter is %s after runs on hosts %d, %d and %d more; want 1, two different hosts, and no more runs", got, first, second, len(began))
 	}
 }

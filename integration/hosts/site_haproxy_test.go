@@ -17,7 +17,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestHAProxy runs three function hosts behind deploy/haproxy/haproxy.cfg.
+// TestHAProxy runs three function hosts behind deploy/haproxy/haproxy.cfg. Each project's calls must stay on one host, stopping a host must
+// not disturb callers, and reads must still work when no host is ready.
 func TestHAProxy(t *testing.T) {
 	testtier.Long(t)
 	inPath, _ := exec.LookPath("haproxy")
@@ -98,7 +99,7 @@ func TestHAProxy(t *testing.T) {
 	}
 	_, err = c.Call(t.Context(), "tick", []byte("[]"))
 	if !errors.Is(err, functions.ErrStorage) || !strings.Contains(err.Error(), "is full") {
-		t.Errorf("a call that writes to the full database: %v", err)
+		t.Errorf("write to the full database: got %v, want ErrStorage with the reason", err)
 	}
 }
 
@@ -121,7 +122,7 @@ func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) (stri
 	return "http://" + at, p
 }
 
-// answeredCalls is the line of a host's metrics that counts them.
+// answeredCalls returns the line of a host's metrics that counts answered calls.
 func (s *daemonSite) answeredCalls(host string) string {
 	for line := range strings.Lines(s.ask(host, "/metrics")) {
 		if strings.HasPrefix(line, `claviger_fn_calls_total{outcome="answered"}`) {

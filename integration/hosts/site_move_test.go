@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestHostMovesWithOneCommand moves function hosts from their files into a database with 'claviger store move'.
+// TestHostMovesWithOneCommand migrates a function host from files to a database with 'claviger store move'.
 func TestHostMovesWithOneCommand(t *testing.T) {
 	testtier.Long(t)
 	t.Run("under calls", func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestHostMovesWithOneCommand(t *testing.T) {
 	})
 }
 
-// withPassword returns the URL of the site's database with a password, which the server may not ask for.
+// withPassword returns the database's URL with a password, and invents one if the server needs none.
 func (s *daemonSite) withPassword(t *testing.T) (database, password string) {
 	t.Helper()
 	u, err := url.Parse(s.server.URL())
@@ -43,7 +43,7 @@ func (s *daemonSite) withPassword(t *testing.T) (database, password string) {
 	return u.String(), password
 }
 
-// moveFails gives the command for the host fn-0, and expects exit code 1 with a text.
+// moveFails runs 'store move' for the host fn-0, and expects exit code 1 and a text in the output.
 func (s *daemonSite) moveFails(t *testing.T, want string, args ...string) (said string) {
 	t.Helper()
 	r := s.Run(append([]string{"claviger", "store", "move", "data/fn-0"}, args...)...)
@@ -59,6 +59,8 @@ func (s *daemonSite) filesOf(pattern string) []string {
 	return names
 }
 
+// movesUnderCalls checks that failed attempts leave the files unchanged, that callers do not notice the migration, and that the database
+// password is never printed.
 func movesUnderCalls(t *testing.T) {
 	s := startDaemonSite(t)
 	database, password := s.withPassword(t)
@@ -84,7 +86,7 @@ func movesUnderCalls(t *testing.T) {
 	said := s.moveFails(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
 	said += s.moveFails(t, "name its URL")
 	note := filepath.Join(s.Dir, "data/fn-0/store.url.json")
-	if err := os.Mkdir(note, 0o700); err != nil { // the host joins the database, and cannot note that
+	if err := os.Mkdir(note, 0o700); err != nil { // the host can connect to the database, but cannot save its URL
 		t.Fatal(err)
 	}
 	said += s.moveFails(t, "again with the same database", database)
@@ -101,7 +103,7 @@ func movesUnderCalls(t *testing.T) {
 	cmd.Dir, cmd.Stdin = s.Dir, strings.NewReader(database+"\n")
 	out, err := cmd.CombinedOutput()
 	if t.Logf("claviger store move data/fn-0 -\n%s", out); err != nil || !strings.Contains(string(out), "3 of 3 projects") {
-		t.Fatalf("the move: %v", err)
+		t.Fatalf("store move: error %v, want success for 3 of 3 projects", err)
 	}
 	if left := s.filesOf("project-*.a"); len(left) > 0 || !first.Lives() {
 		t.Fatalf("left in files: %q; the process lives: %v", left, first.Lives())
@@ -124,7 +126,7 @@ func movesUnderCalls(t *testing.T) {
 		t.Error("the password is in the log, the status or what the command says")
 	}
 
-	// The configuration has no store, and the host comes up on the database.
+	// After a restart the host must use the database, although its configuration does not name one.
 	first.Kill()
 	s.store = ""
 	s.host(t, "fn-0", "", "")
@@ -132,9 +134,10 @@ func movesUnderCalls(t *testing.T) {
 	s.awaitResult(t, idle, "ticks", "1")
 }
 
-// slowLedger has a call that lasts, and so holds up the move of its project.
+// slowLedger adds a function that never returns, and so blocks the migration of its project.
 const slowLedger = callsLedger + `export async function spin() { for (;;) {} }`
 
+// killedWhileItMoves kills the host when all projects but one have migrated. Repeating the command must finish the migration without loss.
 func killedWhileItMoves(t *testing.T) {
 	s := startDaemonSite(t)
 	database := s.store
@@ -171,11 +174,11 @@ func killedWhileItMoves(t *testing.T) {
 	end()
 	<-spun
 	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
-		t.Errorf("the command ends with %v:\n%s", command.Cmd.ProcessState, command.Tail())
+		t.Errorf("'store move' ended with %v, want exit code 1 and the advice to repeat it:\n%s", command.Cmd.ProcessState, command.Tail())
 	}
 	s.moveFails(t, "Start the function host")
 
-	// A file that is no store cannot move, and the command names its project.
+	// A corrupt store cannot be migrated, and the command must name its project.
 	broken := strings.Repeat("ab", 32)
 	s.WriteFile("data/fn-0/project-"+broken+".a", "no store")
 	s.host(t, "fn-0", "", limits)

@@ -28,21 +28,22 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// daemonSite is a cluster of one node, a database, and function hosts, each the command that operators start.
+// daemonSite is the fixture that runs the real daemons: a key node, a database, and function hosts behind a balancer. Tests set store,
+// runtime and image to configure the hosts that they start next.
 type daemonSite struct {
 	*testcluster.Cluster
 	*balancer
 	server  *postgrestest.Server
-	store   string            // URL of the database; empty: hosts that start keep their projects in files
-	runtime string            // what the keys of hosts are bound to; empty: their build
-	image   string            // of hosts that start: another one has other measurements
-	api     map[string]string // addresses, also of hosts that are off
+	store   string            // URL of the database; if empty, hosts keep their projects in files
+	runtime string            // the constraint of the hosts' keys; if empty, their exact build
+	image   string            // the version of the simulated image, which determines its measurements
+	api     map[string]string // addresses by host, kept across restarts
 	admin   map[string]string
 	daemon  map[string]*processtest.Process
 	owner   ed25519.PrivateKey
 }
 
-// startDaemonSite starts the cluster and the database. Hosts come with host.
+// startDaemonSite starts the key node and the database. Add hosts with startHost.
 func startDaemonSite(t testing.TB) *daemonSite {
 	t.Helper()
 	s := newDaemonSite(t)
@@ -74,7 +75,8 @@ func newSiteWithFiles(t testing.TB, w *testcluster.Cluster) *daemonSite {
 	return s
 }
 
-// host starts a function host. More is added to its configuration; program is the path of another build than today's.
+// host starts a function host, and adds it to the balancer. program names an earlier release's executable, or is empty for the current one.
+// more is appended to the configuration.
 func (s *daemonSite) host(t testing.TB, name, program, more string) {
 	t.Helper()
 	if s.admin[name] == "" {
@@ -105,7 +107,7 @@ sim: {world: world.json, machine: %s, clock: clock, image: %q}
 	s.set(name, "http://"+s.api[name])
 }
 
-// client returns one of a project that is to have the code.
+// client returns a client that calls a project through the balancer, and expects it to run this code.
 func (s *daemonSite) client(t testing.TB, project, code string) *functions.Client {
 	t.Helper()
 	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
@@ -150,7 +152,7 @@ func (s *daemonSite) ask(host, path string) string {
 	return bodyOf("http://" + s.admin[host] + path)
 }
 
-// bodyOf returns the answer to a GET, or why there is none.
+// bodyOf returns the body of the response to a GET request, or the text of the error.
 func bodyOf(url string) string {
 	resp, err := http.Get(url)
 	if err != nil {
@@ -161,7 +163,7 @@ func bodyOf(url string) string {
 	return strings.TrimSpace(string(raw))
 }
 
-// missing is what a host says that it lacks, in /readyz and for alerts.
+// missing returns a host's response to /readyz, and the dependency that its metric claviger_missing reports.
 func (s *daemonSite) missing(host string) (ready, alert string) {
 	ready = s.ask(host, "/readyz")
 	for line := range strings.Lines(s.ask(host, "/metrics")) {
@@ -177,7 +179,7 @@ func (s *daemonSite) await(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(harness.Timeout); !done(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(limit) {
-			t.Fatalf("did not happen: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -190,15 +192,15 @@ func (s *daemonSite) awaitReady(t *testing.T) {
 	}
 }
 
-// badDay is what people see of one: callers, operators, and what reads the log.
+// badDay collects what callers and operators see during an outage.
 type badDay struct {
 	told          tally
-	ready, alerts map[string]bool
-	log, before   map[string]bool // warnings
+	ready, alerts map[string]bool // responses of /readyz, and parts in claviger_missing
+	log, before   map[string]bool // warnings logged during and before the outage
 }
 
-// day lets callers change data while something goes wrong, and until it is mended and all hosts are ready. Then each call must have happened
-// as its caller was told.
+// day keeps callers writing while during injects and removes a fault, and until all hosts have recovered. It then checks that each call's
+// effect matches the outcome that its caller saw.
 func (s *daemonSite) day(t *testing.T, name string, during func(*badDay)) *badDay {
 	t.Helper()
 	project := strings.ReplaceAll(strings.ToLower(name), " ", "-")
@@ -227,7 +229,7 @@ func (s *daemonSite) day(t *testing.T, name string, during func(*badDay)) *badDa
 	return d
 }
 
-// warnings are those in the logs of the hosts, as far as these are kept.
+// warnings returns the warnings and errors among the hosts' recent log lines.
 func (s *daemonSite) warnings() map[string]bool {
 	lines := map[string]bool{}
 	for _, p := range s.daemon {
@@ -244,7 +246,7 @@ func (s *daemonSite) newDay() *badDay {
 	return &badDay{ready: map[string]bool{}, alerts: map[string]bool{}, log: map[string]bool{}, before: s.warnings()}
 }
 
-// look notes what the hosts say now.
+// look records the hosts' current readiness, missing dependencies and new warnings.
 func (d *badDay) look(s *daemonSite) {
 	for name := range s.admin {
 		ready, alert := s.missing(name)
@@ -269,13 +271,13 @@ var (
 	counted  = regexp.MustCompile(`version \d+`)
 )
 
-// plainly leaves out of a text what is another one each time.
+// plainly removes times, ids, addresses and versions from a message, so that similar messages can be grouped.
 func plainly(text string) string {
 	text = counted.ReplaceAllString(changing.ReplaceAllString(strings.TrimSpace(text), "…"), "version …")
 	return text[:min(len(text), 500)]
 }
 
-// reason is what a caller reads of an error.
+// reason returns the message of a host's error, or otherwise that of the innermost error.
 func reason(err error) string {
 	if refused, ok := errors.AsType[*functions.CallError](err); ok {
 		return refused.Error()

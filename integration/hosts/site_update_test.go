@@ -46,7 +46,7 @@ func TestSiteUpdateFromTheRelease(t *testing.T) {
 	t.Run("backups meanwhile", func(t *testing.T) { backupsOfAnUpdate(t, old) })
 }
 
-// underPolicy binds the hosts that start from now on to a policy. It returns what changes the images that the policy lets in.
+// underPolicy creates a policy that allows the images, and binds all later hosts to it. The returned function replaces the allowed images.
 func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)) {
 	alice := governtest.New(1)
 	s.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
@@ -61,7 +61,7 @@ func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)
 	return allow
 }
 
-// load lets four callers change the data of a project, until end.
+// load starts four callers that write to a project until end is called.
 func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
@@ -75,21 +75,21 @@ func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()
 	}
 }
 
-// stalled is how long hosts wait for each other, and for the last calls of one that ends. A machine that holds up a call for so long can make it
-// fail.
+// stalled is how long hosts wait for each other, and for running calls at shutdown. If a busy machine delays a call for longer, that call
+// may fail.
 const stalled = 3 * time.Second
 
-// unnoticed checks that each call has happened as its caller was told, and that none has failed.
+// unnoticed checks the recorded outcomes, and that no call has failed. It tolerates failures if any call took stallLimit or longer.
 func (a *tally) unnoticed(t *testing.T, c *functions.Client) {
 	t.Helper()
 	a.check(t, c)
 	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.reasons())
 	if a.failed > 0 && a.longest < stalled {
-		t.Error("callers have noticed the update")
+		t.Error("calls failed during the update, want none")
 	}
 }
 
-// awaitCalls waits for some more answers.
+// awaitCalls waits for 20 more successful calls.
 func (s *daemonSite) awaitCalls(t *testing.T, told *tally) {
 	t.Helper()
 	was := told.answered()
@@ -105,7 +105,7 @@ func (s *daemonSite) awaitResult(t *testing.T, c *functions.Client, function, wa
 	})
 }
 
-// retire stops a host. The balancer sends it requests until it is not ready any more.
+// retire stops a host gracefully. The balancer keeps sending it requests until it reports that it is not ready.
 func (s *daemonSite) retire(t *testing.T, name string) {
 	t.Helper()
 	p := s.daemon[name]
@@ -119,8 +119,9 @@ func (s *daemonSite) retire(t *testing.T, name string) {
 	}
 }
 
-// buildsSideBySide replaces hosts one after the other by a build with other measurements, takes one step back, and goes on. Callers notice
-// nothing, because the policy gives both builds the same keys. The old build is a program among the binaries; empty: today's.
+// buildsSideBySide updates two hosts one at a time to a build with other measurements, with one downgrade on the way. Callers must notice
+// nothing, because the policy gives both builds the same keys. oldProgram names the old build's executable, or is empty for the current
+// one.
 func buildsSideBySide(t *testing.T, oldProgram string) {
 	const old, next = "1", "2"
 	program := map[string]string{old: oldProgram}
@@ -139,7 +140,7 @@ func buildsSideBySide(t *testing.T, oldProgram string) {
 	allow(old, next)
 	steps := []struct{ host, image string }{{"fn-0", next}, {"fn-0", old}, {"fn-1", next}, {"fn-0", next}}
 	for n, step := range steps {
-		// A call that nobody waits for is left to the next build, or to the other host.
+		// An asynchronous call must survive the restart: the next build or the other host runs it.
 		if _, err := c.Start(t.Context(), "tick", []byte("[]")); err != nil {
 			t.Errorf("step %d: %v", n, err)
 		}
@@ -147,7 +148,7 @@ func buildsSideBySide(t *testing.T, oldProgram string) {
 		s.image = step.image
 		s.host(t, step.host, program[step.image], "")
 		s.awaitCalls(t, &told)
-		// Any build deploys, and each one runs it.
+		// Whichever build handles a deployment, both hosts must run the new code.
 		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
 		other := s.client(t, "other", code)
 		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
@@ -211,8 +212,8 @@ func nodesOfTheRelease(t *testing.T, oldNode string) {
 	t.Logf("level %d to %d: %d keys, %d calls, %d failures; violations: %d", before, level(), stopAsking(), told.done, told.failed, told.violations)
 }
 
-// filesOfTheRelease replaces a host of an earlier release by one of this tree that has a database. The new host moves the projects there while it
-// serves. Then a second host serves them, too, and the release refuses its old files.
+// filesOfTheRelease replaces an earlier release's host, which uses files, with a current one that has a database. The new host migrates the
+// projects while it serves. A second host must then serve them too, and the earlier release must refuse a copy of the old files.
 func filesOfTheRelease(t *testing.T) {
 	old := repo.BuildRelease(t, filesRelease, "claviger-fn-sim")[0]
 	s := startDaemonSite(t)
@@ -221,7 +222,7 @@ func filesOfTheRelease(t *testing.T) {
 	s.store, s.image = "", "1"
 	s.host(t, "fn-0", old, "")
 	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
-	idle := s.deploy(t, "idle", callsLedger, functions.Settings{}) // nobody calls it until it has moved
+	idle := s.deploy(t, "idle", callsLedger, functions.Settings{}) // gets no calls during the migration
 	accepted, err := idle.Start(t.Context(), "tick", []byte("[]"))
 	if err != nil {
 		t.Fatal(err)
@@ -231,7 +232,7 @@ func filesOfTheRelease(t *testing.T) {
 	end := told.load(t, c, "before")
 	defer end()
 	s.awaitCalls(t, &told)
-	end() // nobody answers while the only host starts again
+	end() // calls would fail while the only host restarts
 	s.retire(t, "fn-0")
 	data := filepath.Join(s.Dir, "data")
 	if err := os.CopyFS(filepath.Join(data, "copy"), os.DirFS(filepath.Join(data, "fn-0"))); err != nil {
@@ -261,12 +262,12 @@ func filesOfTheRelease(t *testing.T) {
 	s.host(t, "copy", old, "")
 	stranger := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
 	if _, err := stranger.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
-		t.Errorf("the release with the files of before the move: %v", err)
+		t.Errorf("call the earlier release on the files from before the migration: got %v, want ErrStorage", err)
 	}
 }
 
-// backupsOfAnUpdate takes backups of a host with files while the policy lets in two builds: under load, and while the old build ends. Each one is
-// whole, or there is none. The new build serves from the last one on another machine, when the policy has shut the old build out.
+// backupsOfAnUpdate backs up a host with files during an update: under load, at rest, and while the old build shuts down. A backup must be
+// complete or leave no file. After the old build is revoked, the new build must serve from a backup on another machine.
 func backupsOfAnUpdate(t *testing.T, oldProgram string) {
 	s := startDaemonSite(t)
 	allow := s.underPolicy("1")

@@ -21,27 +21,30 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// hostOrder is what a host process gets to know.
+// This file has the code of the child processes that tests start as hosts. storehosts_test.go checks what they report.
+
+// hostOrder configures a child process. App, Functions or Stores selects its role. With none of them, it reads and writes random values for
+// TestHostsAreKilled.
 type hostOrder struct {
 	World, Cluster, Database, Schema, Machine string
-	App                                       bool // the host is an instance of an app
-	Keys                                      int
+	App                                       bool          // the host is an instance of an app
+	Keys                                      int           // the number of values
 	Heads                                     bool          // each value is in a store of its own, and all of them share a register
 	Functions                                 bool          // the host serves functions
-	Clock                                     time.Duration // by which its clock is ahead, where it serves functions
-	Stores                                    int           // of a host that writes to that many; see BenchmarkRegisters
+	Clock                                     time.Duration // the clock offset of a function host
+	Stores                                    int           // the number of stores in BenchmarkRegisters
 }
 
-// hostStep is one line of what a host tells of its operations: that it begins one, or what came of it.
+// hostStep is one line of a host's output. It reports either the start or the result of an operation.
 type hostStep struct {
 	At      int64  // nanoseconds of the machine's monotonic clock, which all processes share
 	Op      int    // counts the operations of a process
 	Begins  bool   `json:",omitempty"`
 	Key     int    `json:",omitempty"`
-	Write   string `json:",omitempty"` // the value that takes the place of the one before; none for reading
+	Write   string `json:",omitempty"` // the new value; empty for a read
 	Found   string `json:",omitempty"` // the value before
 	Unknown bool   `json:",omitempty"`
-	Refused string `json:",omitempty"` // nothing has happened, and why
+	Refused string `json:",omitempty"` // the error of an operation that certainly had no effect
 }
 
 func monotonic() int64 {
@@ -52,7 +55,8 @@ func monotonic() int64 {
 	return t.Nano()
 }
 
-// storeHost is one process: an enclave that reads and replaces values until it is killed.
+// storeHost is the main function of every child process. raw is a hostOrder in JSON. In the default role, it reads and replaces values
+// until it is killed.
 func storeHost(ctx context.Context, raw string) error {
 	var o hostOrder
 	if err := json.Unmarshal([]byte(raw), &o); err != nil {
@@ -99,7 +103,7 @@ func storeHost(ctx context.Context, raw string) error {
 	return nil
 }
 
-// replaceValue reads a value, and writes another one if there is one.
+// replaceValue returns the value of a key. Unless write is empty, it replaces the value in the same transaction.
 func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (found string, err error) {
 	name := fmt.Appendf(nil, "value/%d", key)
 	look := func(tx *persist.Tx) error {
@@ -114,7 +118,8 @@ func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (f
 	return found, err
 }
 
-// openStores opens the store, or one for each value, as an enclave on a machine of its own does, with a key and a register of the cluster.
+// openStores launches a simulated enclave, and opens the store with a key and a rollback register from the cluster. With o.Heads, it opens
+// one store for each value.
 func openStores(ctx context.Context, o *hostOrder) ([]*persist.Map, error) {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {

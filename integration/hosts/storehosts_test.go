@@ -22,8 +22,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// Many hosts work on one encrypted store in one database, while they are killed. Process chaos (integration/chaos) is about the key nodes: its
-// clients have no store, and its faults are those of a cluster.
+// These flags set the size and the length of the tests that kill hosts. integration/chaos injects faults into key nodes instead.
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -run TestHostsAreKilled -args -hosts=16 -hosts.time=1m
 var (
@@ -32,11 +31,12 @@ var (
 	hostsKeys = flag.Int("hosts.keys", 4, "values that they replace")
 )
 
+// hostVariable passes a hostOrder to a child process.
 const hostVariable = "CLAVIGER_TEST_HOST"
 
-// TestHostsAreKilled lets enclaves on many hosts replace values in one store while one after the other is killed and started
-// again. What each has seen must be the history of one store: nothing that was acknowledged is lost, nothing stale is read. So it is where the
-// values are in several stores that share a register.
+// TestHostsAreKilled lets many hosts read and replace values in one encrypted store, while they are killed and restarted. Their history
+// must be linearizable: no acknowledged write is lost, and no read is stale. The same must hold for several stores that share a rollback
+// register.
 func TestHostsAreKilled(t *testing.T) {
 	testtier.Long(t)
 	t.Run("one store", func(t *testing.T) { killHosts(t, false) })
@@ -77,10 +77,10 @@ func killHosts(t *testing.T, heads bool) {
 	h.check()
 }
 
-// hostHistory is what all hosts have told.
+// hostHistory collects the operations that the hosts report.
 type hostHistory struct {
 	t       testing.TB
-	told    faulttest.History // by the machine's own clock, not that of History
+	told    faulttest.History // with times from the machine's monotonic clock
 	mu      sync.Mutex
 	client  int
 	kills   int
@@ -100,7 +100,8 @@ func (h *hostHistory) keepAlive(ctx context.Context, o hostOrder, machine string
 	}
 }
 
-// listener takes down what a host tells, until it is gone. An operation without an end may have happened at any time from its beginning on.
+// listener returns two callbacks for one process: listen records a line of its output, and gone records its exit. An unfinished write may
+// take effect at any time after its start.
 func (h *hostHistory) listener() (listen func(pid int, line string), gone func()) {
 	var begun *hostStep
 	h.mu.Lock()

@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// statelessScenes run on both sides. The scene compute sends 500 invoices through JSON, sorts them, and adds them up for 97 accounts.
+// statelessScenes are the benchmark's functions that run unchanged on Claviger and workerd. compute sends 500 invoices through JSON, sorts
+// them, and adds them up for 97 accounts.
 const statelessScenes = `
 export function echo(value) { return value; }
 export function compute() {
@@ -114,7 +115,8 @@ func BenchmarkBesideWorkerd(b *testing.B) {
 	}
 }
 
-// ownConnection returns a client that shares no connection. Its transport is no balancer, so frequent sealed calls go in frames.
+// ownConnection returns a client with its own connection. It uses a plain http.Transport, so the function client can upgrade to the framed
+// protocol.
 func ownConnection(b *testing.B) *http.Client {
 	c := &http.Client{Transport: &http.Transport{}, Timeout: harness.Timeout}
 	b.Cleanup(c.CloseIdleConnections)
