@@ -33,7 +33,8 @@ func startNight(t *testing.T) *night {
 	if _, err := exec.LookPath("prometheus"); err != nil {
 		t.Skip("SKIPPED: there is no Prometheus (Debian: prometheus)")
 	}
-	n, archive := &night{daemonSite: newDaemonSite(t)}, harness.Address(t)
+	n := &night{daemonSite: newDaemonSite(t)}
+	archive := harness.Address(t)
 	n.WriteFile("archive.yaml", fmt.Sprintf("listen: %s\ndata: archives\nlog: {format: text}\n", archive))
 	n.archive = n.StartDaemon("msg=ready", "claviger-archive", "archive.yaml")
 	n.certify(t, 90*24*time.Hour)

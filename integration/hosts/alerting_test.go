@@ -36,7 +36,8 @@ func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 	testtier.Release(t)
 	n := startNight(t)
 	for i, f := range n.failures(t) {
-		before, begin := n.look(t), time.Now()
+		before := n.look(t)
+		begin := time.Now()
 		f.cause()
 		var now nightView
 		insist(t, func() error {
@@ -52,7 +53,9 @@ func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 		}
 		f.mend()
 		insist(t, func() error {
-			if now = n.look(t).since(before); len(now.causes)+len(now.notReady) > 0 || !f.lingers && now.alerted(f.alert) {
+			now = n.look(t).since(before)
+			staleAlert := !f.lingers && now.alerted(f.alert)
+			if len(now.causes)+len(now.notReady) > 0 || staleAlert {
 				return fmt.Errorf("%s is mended, and still:\n%s", f.name, now)
 			}
 			return nil
@@ -68,7 +71,7 @@ func (f *failure) isIn(v nightView) error {
 		return fmt.Errorf("%s: no alert says %q:\n%s", f.name, f.alert, v)
 	case len(v.causes) != 1 || !strings.Contains(v.causes[0].What+" "+v.causes[0].Why, f.console) || v.causes[0].Do == "":
 		return fmt.Errorf("%s: the console does not have %q as its one cause, with what to do:\n%s", f.name, f.console, v)
-	case lacks != (f.at != "") || !strings.HasPrefix(ready, f.readyz) || f.at == "" && len(v.notReady) > 0:
+	case lacks != (f.at != ""), !strings.HasPrefix(ready, f.readyz), f.at == "" && len(v.notReady) > 0:
 		return fmt.Errorf("%s: /readyz of %q does not say %q:\n%s", f.name, f.at, f.readyz, v)
 	}
 	return nil

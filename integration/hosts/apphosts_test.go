@@ -187,7 +187,9 @@ func (c *correspondent) write(ctx context.Context, t *testing.T) {
 func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
 	for {
 		taken, err := c.Taken(ctx, topic)
-		if _, refused := errors.AsType[*client.Refused](err); err == nil || refused || errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale) || ctx.Err() != nil {
+		_, refused := errors.AsType[*client.Refused](err)
+		permanent := refused || errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale)
+		if err == nil || permanent || ctx.Err() != nil {
 			return taken, err
 		}
 	}
@@ -202,7 +204,7 @@ func (c *correspondent) check(t *testing.T) {
 			times = c.times(t, topic)
 		}
 		for _, o := range letters {
-			if n := times[o.number]; n > 1 || o.done && n != 1 || o.never && n != 0 {
+			if n := times[o.number]; o.isContradictedBy(n) {
 				t.Errorf("VIOLATION: a message on %s with the outcome %+v was processed %d times", topic, o, n)
 				c.doubles++
 			}
@@ -226,7 +228,8 @@ func (c *correspondent) times(t *testing.T, topic string) map[int]int {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if times[n]++; n < last {
+		times[n]++
+		if n < last {
 			t.Errorf("VIOLATION: message %d was processed after %d, want ascending order", n, last)
 			c.disorder++
 		}
@@ -298,7 +301,10 @@ func TestAppHostsAreKilled(t *testing.T) {
 	enough()
 	writing.Wait()
 
-	letters, failures, longest, disorder, doubles := map[string]int{}, map[string]int{}, map[string]time.Duration{}, 0, 0
+	letters := map[string]int{}
+	failures := map[string]int{}
+	longest := map[string]time.Duration{}
+	var disorder, doubles int
 	for _, c := range people {
 		c.check(t)
 		for topic, list := range c.letters {

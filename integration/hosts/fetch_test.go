@@ -56,7 +56,8 @@ func TestFetchEndToEnd(t *testing.T) {
 	t.Parallel()
 	service := httptest.NewServer(&records{kept: map[string]json.RawMessage{}})
 	defer service.Close()
-	base, dir := testcluster.ReservePorts(t), t.TempDir()
+	base := testcluster.ReservePorts(t)
+	dir := t.TempDir()
 	host := fmt.Sprintf("127.0.0.1:%d", base+301)
 	const bundle = `const ask = async (url, method, body, token) => {
 	const headers = { Authorization: 'Bearer ' + token };

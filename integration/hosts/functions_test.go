@@ -330,6 +330,11 @@ type outcome struct {
 	never  bool // it was refused
 }
 
+// isContradictedBy reports whether it is a violation that the call ran this many times.
+func (o outcome) isContradictedBy(times int) bool {
+	return times > 1 || (o.done && times != 1) || (o.never && times != 0)
+}
+
 // call calls add with increasing numbers until ctx ends. Each response names the call that ran before it. That must be the last
 // acknowledged call, or one with an unknown outcome. Such a call may run late, but only one response may name it.
 func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
@@ -342,9 +347,12 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		a.mu.Lock()
 		word := functions.OutcomeOf(err)
 		// These hosts are honest, so even their unauthenticated refusals must be true.
-		o := outcome{n, word == functions.OutcomeHappened, word == functions.OutcomeNotHappened || err != nil && !errors.Is(err, functions.ErrUnknown)}
+		refused := err != nil && !errors.Is(err, functions.ErrUnknown)
+		o := outcome{number: n, done: word == functions.OutcomeHappened, never: word == functions.OutcomeNotHappened || refused}
 		if a.calls == nil {
-			a.calls, a.errors, a.outcomes = map[string][]outcome{}, map[string]int{}, map[functions.Outcome]int{}
+			a.calls = map[string][]outcome{}
+			a.errors = map[string]int{}
+			a.outcomes = map[functions.Outcome]int{}
 		}
 		a.outcomes[word]++
 		a.calls[caller] = append(a.calls[caller], o)
@@ -352,7 +360,7 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		if err == nil {
 			a.done++
 			before := 0
-			if json.Unmarshal(r.Value, &before) != nil || before != last && !unknown[before] {
+			if json.Unmarshal(r.Value, &before) != nil || (before != last && !unknown[before]) {
 				a.violations++
 				t.Errorf("VIOLATION: %s has added %d after %s; %d was acknowledged, and these are unknown: %v", caller, n, r.Value, last, unknown)
 			} else if before < last {
@@ -408,7 +416,7 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 				}
 				return json.Unmarshal(r.Value, &times)
 			})
-			if times > 1 || o.done && times != 1 || o.never && times != 0 {
+			if o.isContradictedBy(times) {
 				a.violations++
 				t.Errorf("VIOLATION: call %d of %s, %+v, has happened %d times", o.number, caller, o, times)
 			}

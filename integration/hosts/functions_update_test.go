@@ -87,7 +87,8 @@ func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (s
 	var work, begun sync.WaitGroup
 	w.T.Cleanup(func() { cancel(); work.Wait() })
 	var mu sync.Mutex
-	sent, answered, gap := 0, 0, time.Duration(0)
+	var sent, answered int
+	var gap time.Duration
 	begun.Add(callers)
 	for range callers {
 		work.Go(func() {

@@ -138,7 +138,9 @@ func write(b *testing.B, hosts []*writingHost, side string) (all written) {
 		if err := json.Unmarshal([]byte(<-h.says), &one); err != nil || one.Commits == 0 {
 			b.Fatalf("a host has written %+v, %v", one, err)
 		}
-		all.Commits, all.Swaps, all.Median = all.Commits+one.Commits, all.Swaps+one.Swaps, max(all.Median, one.Median)
+		all.Commits += one.Commits
+		all.Swaps += one.Swaps
+		all.Median = max(all.Median, one.Median)
 	}
 	return all
 }

@@ -74,8 +74,10 @@ func rotateInAMove(t *testing.T, byScript bool) {
 	}
 	var orders atomic.Int32
 	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Header.Del("Upgrade")                                                                                          // the proxy could not inspect calls on an upgraded connection
-		if strings.HasSuffix(r.URL.Path, "/complete") || !byScript && r.URL.Path == "/v1/orders" && orders.Add(1) == 3 { // the first page
+		r.Header.Del("Upgrade") // the proxy could not inspect calls on an upgraded connection
+		isCompletion := strings.HasSuffix(r.URL.Path, "/complete")
+		isOrder := !byScript && r.URL.Path == "/v1/orders"
+		if isCompletion || (isOrder && orders.Add(1) == 3) { // the third order has the first page of data
 			http.Error(w, "the network fails", http.StatusBadGateway)
 			return
 		}

@@ -167,7 +167,8 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 			}
 		}
 	}
-	if had[1] < least || had[0] > most || had[0] != had[1] && had[0] != had[1]+1 {
+	consistent := had[0] == had[1] || had[0] == had[1]+1 // each number went to the first project first
+	if had[1] < least || had[0] > most || !consistent {
 		t.Errorf("the restored projects end at %v, want one snapshot from between calls %d and %d", had, least, most+1)
 	}
 	s.types(t, 0, "backup", "create", "data/fn-2", "tuesday.backup")

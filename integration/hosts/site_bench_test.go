@@ -254,7 +254,11 @@ func predict(points map[int]cost, part, hosts int) float64 {
 	x := func(hosts int) float64 { return float64(hosts-1) / float64(hosts) }
 	var n, sx, sy, sxx, sxy float64
 	for hosts, c := range points {
-		n, sx, sy, sxx, sxy = n+1, sx+x(hosts), sy+c[part], sxx+x(hosts)*x(hosts), sxy+x(hosts)*c[part]
+		n++
+		sx += x(hosts)
+		sy += c[part]
+		sxx += x(hosts) * x(hosts)
+		sxy += x(hosts) * c[part]
 	}
 	slope := (n*sxy - sx*sy) / (n*sxx - sx*sx)
 	return (sy-slope*sx)/n + slope*x(hosts)
@@ -309,7 +313,9 @@ func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*func
 		return done.Load()
 	}
 	run(*hostsTime / 4) // every host opens the projects
-	before, busy, began := s.spent(t), machineBusy(t), time.Now()
+	before := s.spent(t)
+	busy := machineBusy(t)
+	began := time.Now()
 	calls := float64(run(*hostsTime))
 	took := time.Since(began)
 	after := s.spent(t)

@@ -47,7 +47,8 @@ func (s *daemonSite) withPassword(t *testing.T) (database, password string) {
 func (s *daemonSite) moveFails(t *testing.T, want string, args ...string) (said string) {
 	t.Helper()
 	r := s.Run(append([]string{"claviger", "store", "move", "data/fn-0"}, args...)...)
-	if said = r.Stdout + r.Stderr; r.Code != 1 || !strings.Contains(said, want) {
+	said = r.Stdout + r.Stderr
+	if r.Code != 1 || !strings.Contains(said, want) {
 		t.Errorf("exit code %d, want 1 and %q:\n%s", r.Code, want, said)
 	}
 	return said
@@ -102,7 +103,8 @@ func movesUnderCalls(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), harness.Command(t, "claviger"), "store", "move", "data/fn-0", "-")
 	cmd.Dir, cmd.Stdin = s.Dir, strings.NewReader(database+"\n")
 	out, err := cmd.CombinedOutput()
-	if t.Logf("claviger store move data/fn-0 -\n%s", out); err != nil || !strings.Contains(string(out), "3 of 3 projects") {
+	t.Logf("claviger store move data/fn-0 -\n%s", out)
+	if err != nil || !strings.Contains(string(out), "3 of 3 projects") {
 		t.Fatalf("store move: error %v, want success for 3 of 3 projects", err)
 	}
 	if left := s.filesOf("project-*.a"); len(left) > 0 || !first.Lives() {
@@ -122,7 +124,8 @@ func movesUnderCalls(t *testing.T) {
 		told[i].unnoticed(t, clients[i])
 	}
 	said += first.Output()
-	if said += s.ask("fn-0", "/status") + s.ask("fn-0", "/metrics"); strings.Contains(said, password) {
+	said += s.ask("fn-0", "/status") + s.ask("fn-0", "/metrics")
+	if strings.Contains(said, password) {
 		t.Error("the password is in the log, the status or what the command says")
 	}
 
@@ -151,7 +154,8 @@ func killedWhileItMoves(t *testing.T) {
 		if _, err := c.Call(t.Context(), "tick", []byte("[]")); err != nil {
 			t.Fatal(err)
 		}
-		if clients = append(clients, c); c.Target.Project.String() > clients[last].Target.Project.String() {
+		clients = append(clients, c)
+		if c.Target.Project.String() > clients[last].Target.Project.String() {
 			last = i
 		}
 	}
@@ -173,7 +177,8 @@ func killedWhileItMoves(t *testing.T) {
 	s.daemon["fn-0"].Kill()
 	end()
 	<-spun
-	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
+	<-command.Done()
+	if command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
 		t.Errorf("'store move' ended with %v, want exit code 1 and the advice to repeat it:\n%s", command.Cmd.ProcessState, command.Tail())
 	}
 	s.moveFails(t, "Start the function host")

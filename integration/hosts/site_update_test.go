@@ -114,7 +114,8 @@ func (s *daemonSite) retire(t *testing.T, name string) {
 	}
 	s.await(t, name+" is not ready", func() bool { return s.ask(name, "/readyz") != "ready" })
 	s.set(name, "")
-	if <-p.Done(); p.Cmd.ProcessState.ExitCode() != 0 {
+	<-p.Done()
+	if p.Cmd.ProcessState.ExitCode() != 0 {
 		t.Errorf("%s ended with %v", name, p.Cmd.ProcessState)
 	}
 }
@@ -194,7 +195,8 @@ func nodesOfTheRelease(t *testing.T, oldNode string) {
 	}
 	before := level()
 	var told tally
-	end, stopAsking := told.load(t, c, "caller"), w.KeepDerivingKey(w.DeriveKey("laptop"))
+	end := told.load(t, c, "caller")
+	stopAsking := w.KeepDerivingKey(w.DeriveKey("laptop"))
 	defer end()
 	for _, slot := range []string{"b", "a", "c"} {
 		if now := level(); now != before || now == 0 {
