@@ -18,26 +18,26 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// night is the fixture of TestOperatorsAreAlertedToEachFailure: three key nodes, two function hosts and a database, monitored by Prometheus
+// monitoredSite is the fixture of TestOperatorsAreAlertedToEachFailure: three key nodes, two function hosts and a database, monitored by Prometheus
 // and the console. Node c writes to an archive server, which the test suspends to simulate a hanging disk.
-type night struct {
+type monitoredSite struct {
 	*daemonSite
 	archive    *processtest.Process
 	prometheus string // URL
 	console    string // URL, with the secret
 }
 
-// startNight starts all daemons, and waits until Prometheus scrapes them and no problem is reported.
-func startNight(t *testing.T) *night {
+// startMonitoredSite starts all daemons, and waits until Prometheus scrapes them and no problem is reported.
+func startMonitoredSite(t *testing.T) *monitoredSite {
 	t.Helper()
 	if _, err := exec.LookPath("prometheus"); err != nil {
 		t.Skip("SKIPPED: there is no Prometheus (Debian: prometheus)")
 	}
-	n := &night{daemonSite: newDaemonSite(t)}
+	n := &monitoredSite{daemonSite: newDaemonSite(t)}
 	archive := harness.Address(t)
 	n.WriteFile("archive.yaml", fmt.Sprintf("listen: %s\ndata: archives\nlog: {format: text}\n", archive))
 	n.archive = n.StartDaemon("msg=ready", "claviger-archive", "archive.yaml")
-	n.certify(t, 90*24*time.Hour)
+	n.writeCertificate(t, 90*24*time.Hour)
 	n.EditConfig("b", "listen:\n", "public: {certificate: fullchain.pem, key: privkey.pem}\nlisten:\n  public: "+harness.Address(t)+"\n")
 	n.EditConfig("c", "archive: bolt", "archive_server: "+archive+"\narchive: remote")
 	for _, flags := range [][]string{{"a", "--genesis"}, {"b"}, {"c"}} {
@@ -47,11 +47,11 @@ func startNight(t *testing.T) *night {
 		n.admin[slot] = texttest.ReadSetting(t, filepath.Join(n.Dir, slot+".yaml"), "admin: ")
 	}
 	n.AwaitVoters(3)
-	n.host(t, "fn-0", "", "")
-	n.host(t, "fn-1", "", "")
+	n.startHost(t, "fn-0", "", "")
+	n.startHost(t, "fn-1", "", "")
 	n.startPrometheus(t)
 	n.console = n.StartConsole(n.admin["fn-0"], n.admin["fn-1"])
-	insist(t, func() error {
+	retryUntilSuccess(t, func() error {
 		var up struct{ Data struct{ Result []any } }
 		if err := getJSON(n.prometheus+"/api/v1/query?query=up==1", "", &up); err != nil || len(up.Data.Result) != len(n.admin) {
 			return fmt.Errorf("%d daemons answer Prometheus: %v", len(up.Data.Result), err)
@@ -60,15 +60,15 @@ func startNight(t *testing.T) *night {
 		if err := getJSON(n.prometheus+"/api/v1/query?query="+url.QueryEscape(disks), "", &up); err != nil || len(up.Data.Result) != 3 {
 			return fmt.Errorf("%d nodes report their free space: %v", len(up.Data.Result), err)
 		}
-		if v := n.look(t); len(v.alerts)+len(v.causes)+len(v.notReady) > 0 {
-			return fmt.Errorf("nothing has failed yet:\n%s", v)
+		if v := n.observeSite(t); len(v.alerts)+len(v.causes)+len(v.notReady) > 0 {
+			return fmt.Errorf("problems are reported before any failure was injected:\n%s", v)
 		}
 		return nil
 	})
 	return n
 }
 
-func (n *night) startPrometheus(t *testing.T) {
+func (n *monitoredSite) startPrometheus(t *testing.T) {
 	t.Helper()
 	rules := harness.Checkout("deploy", "monitoring", "alerts.yaml")
 	n.WriteFile("prometheus.yaml", fmt.Sprintf(`global: {scrape_interval: 3s, evaluation_interval: 1s}
@@ -82,35 +82,35 @@ scrape_configs: [{job_name: claviger, static_configs: [{targets: ['%s']}]}]
 	n.prometheus = "http://" + at
 }
 
-// nightView is what operators see at one moment.
-type nightView struct {
-	alerts   []nightAlert
-	causes   []nightCause
+// operatorView is what operators see at one moment.
+type operatorView struct {
+	alerts   []prometheusAlert
+	causes   []consoleCause
 	notReady map[string]string // the response of /readyz, by daemon
 }
 
-type nightAlert struct {
+type prometheusAlert struct {
 	State       string
 	Labels      map[string]string
 	Annotations struct{ Summary string }
 }
 
-func (a nightAlert) String() string {
+func (a prometheusAlert) String() string {
 	return fmt.Sprintf("%s (%s): %s", a.Labels["alertname"], a.State, a.Annotations.Summary)
 }
 
-// nightCause is a problem that the console shows, with its advice.
-type nightCause struct {
+// consoleCause is a problem that the console shows, with its advice.
+type consoleCause struct {
 	What, Why, Do, Command string
 	For                    []string
 }
 
 const noAnswer = "(no answer)"
 
-// look collects the alerts of Prometheus, the causes on the console, and the readiness of each daemon.
-func (n *night) look(t *testing.T) nightView {
+// observeSite collects the alerts of Prometheus, the causes on the console, and the readiness of each daemon.
+func (n *monitoredSite) observeSite(t *testing.T) operatorView {
 	t.Helper()
-	var console struct{ Waits []nightCause }
+	var console struct{ Waits []consoleCause }
 	page, secret, _ := strings.Cut(n.console, "#")
 	for _, part := range []string{"cluster", "functions", "waits"} {
 		if err := getJSON(page+"data/"+part, secret, &console); err != nil {
@@ -118,16 +118,16 @@ func (n *night) look(t *testing.T) nightView {
 		}
 	}
 	var prometheus struct {
-		Data struct{ Alerts []nightAlert }
+		Data struct{ Alerts []prometheusAlert }
 	}
 	if err := getJSON(n.prometheus+"/api/v1/alerts", "", &prometheus); err != nil {
 		t.Fatal(err)
 	}
 	// This alert reports the real disk of the machine that runs the test. TestAlerts covers its rule.
-	alerts := slices.DeleteFunc(prometheus.Data.Alerts, func(a nightAlert) bool { return a.Labels["alertname"] == "ClavigerDiskFillsUp" })
-	v := nightView{alerts, console.Waits, map[string]string{}}
+	alerts := slices.DeleteFunc(prometheus.Data.Alerts, func(a prometheusAlert) bool { return a.Labels["alertname"] == "ClavigerDiskFillsUp" })
+	v := operatorView{alerts, console.Waits, map[string]string{}}
 	for name := range n.admin {
-		if says := n.ask(name, "/readyz"); strings.HasPrefix(says, "not ready") {
+		if says := n.getAdmin(name, "/readyz"); strings.HasPrefix(says, "not ready") {
 			v.notReady[name] = says
 		} else if says != "ready" {
 			v.notReady[name] = noAnswer
@@ -152,23 +152,23 @@ func getJSON(url, secret string, into any) error {
 	return json.NewDecoder(resp.Body).Decode(into)
 }
 
-// since removes the alerts and causes that before already had. It identifies a cause by its advice, because the other texts contain
+// newSince removes the alerts and causes that before already had. It identifies a cause by its advice, because the other texts contain
 // changing numbers.
-func (v nightView) since(before nightView) nightView {
-	v.alerts = slices.DeleteFunc(v.alerts, func(a nightAlert) bool {
-		return slices.ContainsFunc(before.alerts, func(old nightAlert) bool { return maps.Equal(old.Labels, a.Labels) })
+func (v operatorView) newSince(before operatorView) operatorView {
+	v.alerts = slices.DeleteFunc(v.alerts, func(a prometheusAlert) bool {
+		return slices.ContainsFunc(before.alerts, func(old prometheusAlert) bool { return maps.Equal(old.Labels, a.Labels) })
 	})
-	v.causes = slices.DeleteFunc(v.causes, func(c nightCause) bool {
-		return slices.ContainsFunc(before.causes, func(old nightCause) bool { return old.Do == c.Do })
+	v.causes = slices.DeleteFunc(v.causes, func(c consoleCause) bool {
+		return slices.ContainsFunc(before.causes, func(old consoleCause) bool { return old.Do == c.Do })
 	})
 	return v
 }
 
-func (v nightView) alerted(text string) bool {
-	return slices.ContainsFunc(v.alerts, func(a nightAlert) bool { return strings.Contains(a.String(), text) })
+func (v operatorView) hasAlert(text string) bool {
+	return slices.ContainsFunc(v.alerts, func(a prometheusAlert) bool { return strings.Contains(a.String(), text) })
 }
 
-func (v nightView) String() string {
+func (v operatorView) String() string {
 	var lines []string
 	for _, a := range v.alerts {
 		lines = append(lines, "alert:   "+a.String())

@@ -18,13 +18,13 @@ import (
 
 // failure is a fault to inject, and the texts by which operators must learn of it.
 type failure struct {
-	name        string
-	cause, mend func() // if repair is nil, the failure is permanent
-	goesOn      func() // client requests that expose the failure; may be nil
-	alert       string
-	lingers     bool   // the alert covers a time range, so it outlasts the failure
-	console     string // part of the single cause that the console must add
-	at, readyz  string // a daemon that must not be ready, and the prefix of its response; empty if all stay ready
+	name           string
+	inject, repair func() // if repair is nil, the failure is permanent
+	traffic        func() // client requests that expose the failure; may be nil
+	alert          string
+	lingers        bool   // the alert covers a time range, so it outlasts the failure
+	console        string // part of the single cause that the console must add
+	at, readyz     string // a daemon that must not be ready, and the prefix of its response; empty if all stay ready
 }
 
 // TestOperatorsAreAlertedToEachFailure injects one failure after another into a site with three nodes, two function hosts and a database.
@@ -34,51 +34,51 @@ type failure struct {
 //	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration/hosts -run TestOperatorsAreAlertedToEachFailure
 func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 	testtier.Release(t)
-	n := startNight(t)
-	for i, f := range n.failures(t) {
-		before := n.look(t)
+	n := startMonitoredSite(t)
+	for i, f := range n.failureCases(t) {
+		before := n.observeSite(t)
 		begin := time.Now()
-		f.cause()
-		var now nightView
-		insist(t, func() error {
-			if f.goesOn != nil {
-				f.goesOn()
+		f.inject()
+		var now operatorView
+		retryUntilSuccess(t, func() error {
+			if f.traffic != nil {
+				f.traffic()
 			}
-			now = n.look(t).since(before)
-			return f.isIn(now)
+			now = n.observeSite(t).newSince(before)
+			return f.checkReported(now)
 		})
 		t.Logf("%d. %s, after %v\n%s", i+1, f.name, time.Since(begin).Round(time.Second), now)
-		if f.mend == nil {
+		if f.repair == nil {
 			continue
 		}
-		f.mend()
-		insist(t, func() error {
-			now = n.look(t).since(before)
-			staleAlert := !f.lingers && now.alerted(f.alert)
+		f.repair()
+		retryUntilSuccess(t, func() error {
+			now = n.observeSite(t).newSince(before)
+			staleAlert := !f.lingers && now.hasAlert(f.alert)
 			if len(now.causes)+len(now.notReady) > 0 || staleAlert {
-				return fmt.Errorf("%s is mended, and still:\n%s", f.name, now)
+				return fmt.Errorf("%s: still reported after the repair:\n%s", f.name, now)
 			}
 			return nil
 		})
 	}
 }
 
-// isIn returns an error unless the alerts, the console and /readyz all report the failure as expected.
-func (f *failure) isIn(v nightView) error {
-	ready, lacks := v.notReady[f.at]
+// checkReported returns an error unless the alerts, the console and /readyz all report the failure as expected.
+func (f *failure) checkReported(v operatorView) error {
+	ready, isNotReady := v.notReady[f.at]
 	switch {
-	case !v.alerted(f.alert):
+	case !v.hasAlert(f.alert):
 		return fmt.Errorf("%s: no alert says %q:\n%s", f.name, f.alert, v)
 	case len(v.causes) != 1 || !strings.Contains(v.causes[0].What+" "+v.causes[0].Why, f.console) || v.causes[0].Do == "":
 		return fmt.Errorf("%s: the console does not have %q as its one cause, with what to do:\n%s", f.name, f.console, v)
-	case lacks != (f.at != ""), !strings.HasPrefix(ready, f.readyz), f.at == "" && len(v.notReady) > 0:
+	case isNotReady != (f.at != ""), !strings.HasPrefix(ready, f.readyz), f.at == "" && len(v.notReady) > 0:
 		return fmt.Errorf("%s: /readyz of %q does not say %q:\n%s", f.name, f.at, f.readyz, v)
 	}
 	return nil
 }
 
-// failures returns the failures in the order of injection. The permanent ones come last.
-func (n *night) failures(t *testing.T) []failure {
+// failureCases returns the failures in the order of injection. The permanent ones come last.
+func (n *monitoredSite) failureCases(t *testing.T) []failure {
 	tables := []string{"claviger_functions.page", "claviger_functions.head"}
 	signal := func(s syscall.Signal) func() {
 		return func() {
@@ -96,53 +96,53 @@ func (n *night) failures(t *testing.T) []failure {
 	n.DeriveKey("laptop", "--constraint", upToDate)
 	asks := func() { n.Run(testcluster.DeriveArgs("laptop", "--constraint", upToDate, "--timeout", "3s")...) }
 	return []failure{{
-		name:  "a node is killed",
-		cause: func() { n.Nodes["c"].Kill() }, mend: func() { n.StartNode("c") },
+		name:   "a node is killed",
+		inject: func() { n.Nodes["c"].Kill() }, repair: func() { n.StartNode("c") },
 		alert: "The node in slot c does not answer its leader", console: "Node c does not answer", at: "c", readyz: noAnswer,
 	}, {
-		name:  "a disk hangs",
-		cause: signal(syscall.SIGSTOP), goesOn: asks, mend: signal(syscall.SIGCONT),
+		name:   "a disk hangs",
+		inject: signal(syscall.SIGSTOP), traffic: asks, repair: signal(syscall.SIGCONT),
 		alert: "is not ready: disk", console: "The disk of node c hangs", at: "c", readyz: "not ready: disk: a write to the archive is stalled",
 	}, {
-		name:  "the database is away",
-		cause: func() { n.server.Crash(t) }, mend: func() { n.server.Run(t) },
+		name:   "the database is down",
+		inject: func() { n.server.Crash(t) }, repair: func() { n.server.Run(t) },
 		alert: "is not ready: database", console: "Function hosts cannot use the database", at: "fn-0", readyz: "not ready: database",
 	}, {
-		name:  "the database is full",
-		cause: func() { n.server.Full(t, true, tables...) }, mend: func() { n.server.Full(t, false, tables...) },
+		name:   "the database is full",
+		inject: func() { n.server.Full(t, true, tables...) }, repair: func() { n.server.Full(t, false, tables...) },
 		alert: "is not ready: database", console: "until the database has free space", at: "fn-0", readyz: "not ready: database: calls that write data are refused",
 	}, {
-		name:  "a function host is killed",
-		cause: func() { n.daemon["fn-1"].Kill() }, mend: func() { n.host(t, "fn-1", "", "") },
+		name:   "a function host is killed",
+		inject: func() { n.daemon["fn-1"].Kill() }, repair: func() { n.startHost(t, "fn-1", "", "") },
 		alert: "Nothing answers at " + n.admin["fn-1"], console: "Nothing answers at " + n.admin["fn-1"], at: "fn-1", readyz: noAnswer,
 	}, {
-		name:  "a certificate has ended",
-		cause: func() { n.certify(t, -time.Hour) }, mend: func() { n.certify(t, 90*24*time.Hour) },
+		name:   "a certificate has expired",
+		inject: func() { n.writeCertificate(t, -time.Hour) }, repair: func() { n.writeCertificate(t, 90*24*time.Hour) },
 		alert: "(public) of " + n.admin["b"] + " has expired", console: "The certificate for browsers has expired",
 	}, {
-		name:  "a machine has used up its quota",
-		cause: quota("1"), goesOn: asks, mend: quota("1000"),
+		name:   "a machine has used up its quota",
+		inject: quota("1"), traffic: asks, repair: quota("1000"),
 		alert: "refuses keys, secrets or certificates, because a quota is used up", lingers: true, console: "1 machine has used up its quota",
 	}, {
-		name:  "Intel publishes its next evaluation",
-		cause: func() { n.Claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
+		name:   "Intel publishes its next evaluation",
+		inject: func() { n.Claviger("sim", "evaluation", "--sim", "world.json") }, traffic: asks,
 		alert: "refused keys under Intel's next evaluation", console: "machines will be refused keys",
 	}, {
-		name: "the source of collateral has been away for 25 days",
-		cause: func() {
+		name: "the source of collateral has been unreachable for 25 days",
+		inject: func() {
 			n.WriteFile("no-collateral", "")
 			n.Claviger("sim", "day", time.Now().AddDate(0, 0, 25).Format(time.DateOnly), "--sim", "world.json")
 		},
 		alert: "The collateral of " + n.admin["a"] + " expires in", console: "wait for collateral",
 	}, {
-		name:  "most nodes are killed",
-		cause: func() { n.Nodes["b"].Kill(); n.Nodes["c"].Kill() },
-		alert: "No node of the cluster has a leader", console: "The cluster has lost its quorum", at: "a", readyz: "not ready: quorum",
+		name:   "most nodes are killed",
+		inject: func() { n.Nodes["b"].Kill(); n.Nodes["c"].Kill() },
+		alert:  "No node of the cluster has a leader", console: "The cluster has lost its quorum", at: "a", readyz: "not ready: quorum",
 	}}
 }
 
-// certify gives node b a certificate for browsers with this remaining lifetime, which may be negative.
-func (n *night) certify(t *testing.T, left time.Duration) {
+// writeCertificate gives node b a certificate for browsers with this remaining lifetime, which may be negative.
+func (n *monitoredSite) writeCertificate(t *testing.T, left time.Duration) {
 	t.Helper()
 	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotBefore: time.Now().AddDate(0, 0, -90), NotAfter: time.Now().Add(left)}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))

@@ -34,15 +34,15 @@ import (
 
 // The app's name and its topics.
 const (
-	ledgerApp   = "ledger"
-	atOnce      = "at-once"  // handled within the request
-	streamed    = "streamed" // handled as a stream
-	later       = "later"    // queued, and handled by a worker of any instance
-	whatHasCome = "list"     // returns the sender's list for the topic in the body
+	ledgerApp      = "ledger"
+	topicImmediate = "at-once"  // handled within the request
+	topicStreamed  = "streamed" // handled as a stream
+	topicQueued    = "later"    // queued, and handled by a worker of any instance
+	topicList      = "list"     // returns the sender's list for the topic in the body
 )
 
-// appHost is the main function of a child process that runs one instance of the app. It prints its URL, and serves until it is killed.
-func appHost(ctx context.Context, o *hostOrder) error {
+// runAppHost is the main function of a child process that runs one instance of the app. It prints its URL, and serves until it is killed.
+func runAppHost(ctx context.Context, o *hostConfig) error {
 	cluster, err := os.ReadFile(o.Cluster)
 	if err != nil {
 		return err
@@ -81,8 +81,8 @@ func appHost(ctx context.Context, o *hostOrder) error {
 	return app.Run(ctx, app.Config{
 		Name: ledgerApp, Cluster: cluster, Getenv: func(name string) string { return settings[name] }, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		Topics: map[string]app.Topic{
-			atOnce: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return answer(tx, l) }},
-			streamed: {Stream: func(_ context.Context, l *app.Letter, in io.Reader) (o mailbox.Outcome, err error) {
+			topicImmediate: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return answer(tx, l) }},
+			topicStreamed: {Stream: func(_ context.Context, l *app.Letter, in io.Reader) (o mailbox.Outcome, err error) {
 				var before bytes.Buffer
 				body, err := io.ReadAll(in)
 				o.Answer = &before
@@ -94,8 +94,8 @@ func appHost(ctx context.Context, o *hostOrder) error {
 				}
 				return o, err
 			}},
-			later: {},
-			whatHasCome: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {
+			topicQueued: {},
+			topicList: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {
 				list, _, err := tx.Get(slices.Concat(l.Body, []byte("/"), l.Sender.Bytes()))
 				return errors.Join(err, tx.Answer(l, list))
 			}},
@@ -116,27 +116,27 @@ type anyInstance struct{ *balancer }
 
 func (b anyInstance) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Body != nil && r.GetBody == nil {
-		return b.try(r)
+		return b.sendOnce(r)
 	}
 	return b.balancer.RoundTrip(r)
 }
 
-// correspondent is a client that sends numbered messages, and records their outcomes.
-type correspondent struct {
+// mailSender is a client that sends numbered messages, and records their outcomes.
+type mailSender struct {
 	*client.Client
-	answers *atomic.Int64        // counts the responses to all senders
-	letters map[string][]outcome // by topic
-	said    map[string]int       // by kind of error
-	longest map[string]time.Duration
+	answers     *atomic.Int64        // counts the responses to all senders
+	messages    map[string][]outcome // by topic
+	errorCounts map[string]int       // by kind of error
+	longest     map[string]time.Duration
 	disorder,
-	doubles int
+	wrongCounts int
 }
 
-// send sends a number, and returns the previous number according to the app.
-func (c *correspondent) send(ctx context.Context, topic string, n int) (before int, err error) {
+// sendNumber sends a number, and returns the previous number according to the app.
+func (c *mailSender) sendNumber(ctx context.Context, topic string, n int) (before int, err error) {
 	var answer []byte
 	body := []byte(strconv.Itoa(n))
-	if topic == streamed {
+	if topic == topicStreamed {
 		var in io.ReadCloser
 		if in, err = c.Stream(ctx, topic, bytes.NewReader(append(bytes.Repeat([]byte(" "), 100_000), body...))); err == nil {
 			answer, err = io.ReadAll(in)
@@ -151,17 +151,17 @@ func (c *correspondent) send(ctx context.Context, topic string, n int) (before i
 	return strconv.Atoi(string(answer))
 }
 
-// write sends messages until ctx ends. If one gets no response, it queries whether the app has accepted it.
-func (c *correspondent) write(ctx context.Context, t *testing.T) {
+// keepSending sends messages until ctx ends. If one gets no response, it queries whether the app has accepted it.
+func (c *mailSender) keepSending(ctx context.Context, t *testing.T) {
 	last := map[string]int{}
 	for n := 1; ctx.Err() == nil; n++ {
-		topic := []string{atOnce, streamed, later}[n%3]
+		topic := []string{topicImmediate, topicStreamed, topicQueued}[n%3]
 		begin := time.Now()
-		before, err := c.send(t.Context(), topic, n)
+		before, err := c.sendNumber(t.Context(), topic, n)
 		o := outcome{number: n, done: err == nil}
 		if err != nil {
-			c.said[plain(err)]++
-			taken, err := c.taken(t.Context(), topic)
+			c.errorCounts[errorKind(err)]++
+			taken, err := c.wasAccepted(t.Context(), topic)
 			if err != nil {
 				t.Errorf("VIOLATION: the app cannot tell whether it accepted message %d: %v", n, err)
 				c.disorder++
@@ -179,12 +179,12 @@ func (c *correspondent) write(ctx context.Context, t *testing.T) {
 		if o.done {
 			last[topic] = n
 		}
-		c.letters[topic] = append(c.letters[topic], o)
+		c.messages[topic] = append(c.messages[topic], o)
 	}
 }
 
-// taken reports whether the app has accepted the last message on a topic. It retries after transient errors.
-func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
+// wasAccepted reports whether the app has accepted the last message on a topic. It retries after transient errors.
+func (c *mailSender) wasAccepted(ctx context.Context, topic string) (bool, error) {
 	for {
 		taken, err := c.Taken(ctx, topic)
 		_, refused := errors.AsType[*client.Refused](err)
@@ -195,29 +195,29 @@ func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
 	}
 }
 
-// check compares the app's lists with the outcomes that the client saw. It waits up to a minute for workers to process queued messages.
-func (c *correspondent) check(t *testing.T) {
-	for topic, letters := range c.letters {
-		times := c.times(t, topic)
+// checkOutcomes compares the app's lists with the outcomes that the client saw. It waits up to a minute for workers to process queued messages.
+func (c *mailSender) checkOutcomes(t *testing.T) {
+	for topic, letters := range c.messages {
+		times := c.countProcessed(t, topic)
 		for late := time.Now().Add(time.Minute); time.Now().Before(late) && slices.ContainsFunc(letters, func(o outcome) bool { return o.done && times[o.number] == 0 }); {
 			time.Sleep(100 * time.Millisecond)
-			times = c.times(t, topic)
+			times = c.countProcessed(t, topic)
 		}
 		for _, o := range letters {
 			if n := times[o.number]; o.isContradictedBy(n) {
 				t.Errorf("VIOLATION: a message on %s with the outcome %+v was processed %d times", topic, o, n)
-				c.doubles++
+				c.wrongCounts++
 			}
 		}
 	}
 }
 
-// times returns how often the app has processed each number, and checks that it did so in order.
-func (c *correspondent) times(t *testing.T, topic string) map[int]int {
+// countProcessed returns how often the app has processed each number, and checks that it did so in order.
+func (c *mailSender) countProcessed(t *testing.T, topic string) map[int]int {
 	var list []byte
 	err := errors.New("not asked")
 	for try := 0; err != nil && try < 20; try++ {
-		list, err = c.Call(t.Context(), whatHasCome, []byte(topic))
+		list, err = c.Call(t.Context(), topicList, []byte(topic))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -238,8 +238,8 @@ func (c *correspondent) times(t *testing.T, topic string) map[int]int {
 	return times
 }
 
-// plain returns a short label by which errors are counted.
-func plain(err error) string {
+// errorKind returns a short label by which errors are counted.
+func errorKind(err error) string {
 	if p, ok := errors.AsType[*client.Problem](err); ok {
 		return p.Code
 	}
@@ -257,7 +257,7 @@ func plain(err error) string {
 func TestAppHostsAreKilled(t *testing.T) {
 	testtier.Long(t)
 	site := startFunctionSite(t, 0, true)
-	o := site.order
+	o := site.config
 	o.Functions, o.App = false, true
 	ctx, end := context.WithCancel(t.Context())
 	var running, writing sync.WaitGroup
@@ -267,7 +267,7 @@ func TestAppHostsAreKilled(t *testing.T) {
 	for i := range *hosts {
 		running.Go(func() { site.keepAlive(ctx, t, o, fmt.Sprintf("host-%d", i), true) })
 	}
-	for site.size() < min(2, *hosts) {
+	for site.countHosts() < min(2, *hosts) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	verifier, err := attest.NewVerifier(attest.Config{Root: site.world.Root()})
@@ -279,46 +279,46 @@ func TestAppHostsAreKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	web := &http.Client{Transport: anyInstance{site.balancer}}
-	people := make([]*correspondent, 2**hosts)
-	during, enough := context.WithCancel(t.Context())
+	senders := make([]*mailSender, 2**hosts)
+	during, stopSending := context.WithCancel(t.Context())
 	defer writing.Wait()
-	defer enough()
+	defer stopSending()
 	var answers atomic.Int64
-	for i := range people {
+	for i := range senders {
 		c, err := client.New(client.Config{Host: &client.HTTP{URL: "http://site/enclave", Client: web}, Verifier: verifier, Constraint: constraint})
 		if err != nil {
 			t.Fatal(err)
 		}
-		people[i] = &correspondent{Client: c, answers: &answers, letters: map[string][]outcome{}, said: map[string]int{}, longest: map[string]time.Duration{}}
-		writing.Go(func() { people[i].write(during, t) })
+		senders[i] = &mailSender{Client: c, answers: &answers, messages: map[string][]outcome{}, errorCounts: map[string]int{}, longest: map[string]time.Duration{}}
+		writing.Go(func() { senders[i].keepSending(during, t) })
 	}
 	time.Sleep(*hostsTime / 2)
-	failovers := site.database.fail(grows(t, func() int { return int(answers.Load()) }, len(people)))
+	failovers := site.database.failOver(newProgressWaiter(t, func() int { return int(answers.Load()) }, len(senders)))
 	time.Sleep(*hostsTime / 2)
 	for late := time.Now().Add(5 * *hostsTime); site.kills.Load() < int64(*hosts) && time.Now().Before(late); { // a busy machine starts them slowly
 		time.Sleep(100 * time.Millisecond)
 	}
-	enough()
+	stopSending()
 	writing.Wait()
 
-	letters := map[string]int{}
+	messages := map[string]int{}
 	failures := map[string]int{}
 	longest := map[string]time.Duration{}
-	var disorder, doubles int
-	for _, c := range people {
-		c.check(t)
-		for topic, list := range c.letters {
-			letters[topic] += len(list)
+	var disorder, wrongCounts int
+	for _, c := range senders {
+		c.checkOutcomes(t)
+		for topic, list := range c.messages {
+			messages[topic] += len(list)
 			longest[topic] = max(longest[topic], c.longest[topic])
 		}
-		for what, n := range c.said {
+		for what, n := range c.errorCounts {
 			failures[what] += n
 		}
-		disorder, doubles = disorder+c.disorder, doubles+c.doubles
+		disorder, wrongCounts = disorder+c.disorder, wrongCounts+c.wrongCounts
 	}
 	t.Logf("%d instances, killed %d times, %s: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
-		*hosts+1, site.kills.Load(), failovers, letters, failures, longest, disorder, doubles)
-	if letters[atOnce] < 10 || letters[streamed] < 10 || letters[later] < 10 || site.kills.Load() == 0 {
+		*hosts+1, site.kills.Load(), failovers, messages, failures, longest, disorder, wrongCounts)
+	if messages[topicImmediate] < 10 || messages[topicStreamed] < 10 || messages[topicQueued] < 10 || site.kills.Load() == 0 {
 		t.Error("too little activity: want at least 10 messages on each topic, and one killed instance")
 	}
 }

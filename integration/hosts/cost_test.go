@@ -26,7 +26,7 @@ func BenchmarkCostOfHosts(t *testing.B) {
 			name, function string
 			projects       int
 		}{{"no kv", "nothing", 1}, {"reads", "ticks", 1}, {"changes one project", "tick", 1}, {"changes eight projects", "tick", 8}} {
-			s.cost(t, n, kind.name, kind.function, kind.projects)
+			s.measureCost(t, n, kind.name, kind.function, kind.projects)
 		}
 		s.end()
 	}
@@ -34,8 +34,8 @@ func BenchmarkCostOfHosts(t *testing.B) {
 
 const costCallers = 8
 
-// cost deploys projects, calls one function of them concurrently, and logs the rate and the processor time for each call.
-func (s *functionSite) cost(t testing.TB, hosts int, name, function string, projects int) {
+// measureCost deploys projects, calls one function of them concurrently, and logs the rate and the processor time for each call.
+func (s *functionSite) measureCost(t testing.TB, hosts int, name, function string, projects int) {
 	t.Helper()
 	_, owner, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -44,7 +44,7 @@ func (s *functionSite) cost(t testing.TB, hosts int, name, function string, proj
 	var clients []*functions.Client
 	for i := range projects {
 		project := fmt.Sprintf("cost-%d", i)
-		c := &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Target: s.target(t, owner, project)}
+		c := &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Target: s.projectTarget(t, owner, project)}
 		if _, err := c.DeployWith(t.Context(), owner, project, []byte(callsLedger), 1, functions.Settings{}); err != nil {
 			t.Fatal(err)
 		}
@@ -71,15 +71,15 @@ func (s *functionSite) cost(t testing.TB, hosts int, name, function string, proj
 		return done.Load()
 	}
 	run(*hostsTime / 4) // every host opens the projects
-	before, began := s.cpu(t), time.Now()
+	before, began := s.hostsCPUTime(t), time.Now()
 	calls := run(*hostsTime)
 	took := time.Since(began)
 	t.Logf("%d hosts, %-22s %6.0f calls/s, %.2f ms of the hosts' processor time for each", hosts, name+":", float64(calls)/took.Seconds(),
-		float64((s.cpu(t)-before).Microseconds())/1000/float64(max(1, calls)))
+		float64((s.hostsCPUTime(t)-before).Microseconds())/1000/float64(max(1, calls)))
 }
 
-// cpu returns the processor time that all hosts have taken.
-func (s *functionSite) cpu(t testing.TB) (all time.Duration) {
+// hostsCPUTime returns the processor time that all hosts have taken.
+func (s *functionSite) hostsCPUTime(t testing.TB) (all time.Duration) {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -17,23 +17,23 @@ import (
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -timeout 30m -run 'Test(Function|App)HostsAreKilled' -args -hosts=16 -hosts.time=1m -hosts.patroni=kill,freeze,switchover
 var hostsPatroni = flag.String("hosts.patroni", "", "run the database under Patroni, and do this to its primary, one after the other: kill,freeze,switchover")
 
-// failing is a replicated PostgreSQL database whose primary the test can replace.
-type failing struct {
+// failoverDatabase is a replicated PostgreSQL database whose primary the test can replace.
+type failoverDatabase struct {
 	url string
-	// fail replaces the primary, and returns a description for the log. After each promotion it calls served, which must wait until clients get
+	// failOver replaces the primary, and returns a description for the log. After each promotion it calls served, which must wait until clients get
 	// responses again.
-	fail func(served func()) string
+	failOver func(served func()) string
 }
 
-// startFailing starts a primary with a standby that the test promotes, or the cluster that -hosts.patroni asks for.
-func startFailing(t testing.TB) failing {
+// startFailoverDatabase starts a primary with a standby that the test promotes, or the cluster that -hosts.patroni asks for.
+func startFailoverDatabase(t testing.TB) failoverDatabase {
 	t.Helper()
 	if *hostsPatroni != "" {
 		return startPatroni(t, strings.Split(*hostsPatroni, ","))
 	}
 	primary := postgrestest.Start(t, "max_connections=500")
 	standby := primary.Follow(t)
-	return failing{postgrestest.Both(primary, standby) + "&pool_max_conns=4", func(served func()) string {
+	return failoverDatabase{postgrestest.Both(primary, standby) + "&pool_max_conns=4", func(served func()) string {
 		primary.Crash(t)
 		standby.Exec(t, "select pg_promote()")
 		served()
@@ -59,7 +59,7 @@ var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgres
 // patroniOptions are those of the URL in deploy/patroni/README.md, without TLS.
 const patroniOptions = "&connect_timeout=2&pool_max_conns=8"
 
-func startPatroni(t testing.TB, faults []string) failing {
+func startPatroni(t testing.TB, faults []string) failoverDatabase {
 	t.Helper()
 	for _, name := range faults {
 		if patroniFaults[name] == nil {
@@ -67,11 +67,11 @@ func startPatroni(t testing.TB, faults []string) failing {
 		}
 	}
 	p := postgrestest.StartPatroni(t, texttest.ReadFile(t, harness.Checkout("deploy", "patroni", "settings.yaml")), func() string { return harness.Address(t) })
-	return failing{p.URL() + patroniOptions, func(served func()) string {
+	return failoverDatabase{p.URL() + patroniOptions, func(served func()) string {
 		for _, name := range faults {
 			old, begin := p.Whole(t), time.Now()
 			since := func() time.Duration { return time.Since(begin).Round(100 * time.Millisecond) }
-			mend := patroniFaults[name](t, p, old)
+			bringBack := patroniFaults[name](t, p, old)
 			next := p.Primary(t)
 			if next == old {
 				t.Fatalf("%s: %s is still the primary", name, old.Name)
@@ -79,7 +79,7 @@ func startPatroni(t testing.TB, faults []string) failing {
 			promoted := since()
 			served()
 			answered := since()
-			mend()
+			bringBack()
 			p.Whole(t)
 			t.Logf("Patroni, %s of %s: %s is the primary after %v, clients get answers after %v, %s is a standby after %v", name, old.Name, next.Name, promoted, answered, old.Name, since())
 			served()
@@ -88,13 +88,13 @@ func startPatroni(t testing.TB, faults []string) failing {
 	}}
 }
 
-// grows returns a function that waits until clients are served again. It waits for more new responses than there are clients, because each
+// newProgressWaiter returns a function that waits until clients are served again. It waits for more new responses than there are clients, because each
 // client may have had one request in flight.
-func grows(t *testing.T, answers func() int, clients int) func() {
+func newProgressWaiter(t *testing.T, answers func() int, clients int) func() {
 	return func() {
 		t.Helper()
 		was := answers()
-		insist(t, func() error {
+		retryUntilSuccess(t, func() error {
 			if got := answers() - was; got <= clients {
 				return fmt.Errorf("%d clients have got %d answers since the database changed", clients, got)
 			}

@@ -17,13 +17,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// records is a fake web service that stores JSON by URL. It requires a bearer token.
-type records struct {
+// recordService is a fake web service that stores JSON by URL. It requires a bearer token.
+type recordService struct {
 	mu   sync.Mutex
 	kept map[string]json.RawMessage
 }
 
-func (s *records) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *recordService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r.Header.Get("Authorization") != "Bearer token" {
@@ -54,7 +54,7 @@ func (s *records) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func TestFetchEndToEnd(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	service := httptest.NewServer(&records{kept: map[string]json.RawMessage{}})
+	service := httptest.NewServer(&recordService{kept: map[string]json.RawMessage{}})
 	defer service.Close()
 	base := testcluster.ReservePorts(t)
 	dir := t.TempDir()

@@ -22,9 +22,9 @@ import (
 // functionsImage is the name of the simulated image of these function hosts.
 const functionsImage = "functions"
 
-// functionHost is the main function of a child process that runs a function host in a simulated enclave. It prints its URL, and serves
+// runFunctionHost is the main function of a child process that runs a function host in a simulated enclave. It prints its URL, and serves
 // until it is killed.
-func functionHost(ctx context.Context, o *hostOrder) error {
+func runFunctionHost(ctx context.Context, o *hostConfig) error {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {
 		return err

@@ -59,11 +59,11 @@ type balancer struct {
 // functionSite is a cluster of one node, a database with a standby, and function hosts.
 type functionSite struct {
 	*balancer
-	database failing
+	database failoverDatabase
 	server   *postgrestest.Server // set only if the database has no standby
 	world    *sim.World
 	cluster  *simcluster.Cluster
-	order    hostOrder // of its hosts
+	config   hostConfig // of its hosts
 	end      func()
 }
 
@@ -74,12 +74,12 @@ func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 	dir := t.TempDir()
 	s := &functionSite{balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}}
 	if kill {
-		s.database = startFailing(t)
+		s.database = startFailoverDatabase(t)
 	} else {
 		s.server = postgrestest.Start(t, "max_connections=500")
 		s.database.url = s.server.URL() + "&pool_max_conns=4"
 	}
-	o := hostOrder{Functions: true, World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: s.database.url, Schema: "functions"}
+	o := hostConfig{Functions: true, World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: s.database.url, Schema: "functions"}
 	var err error
 	if s.world, err = sim.CreateWorld(o.World); err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 	if err := s.cluster.File().Create(o.Cluster); err != nil {
 		t.Fatal(err)
 	}
-	s.order = o
+	s.config = o
 	var running sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
 	s.end = sync.OnceFunc(func() {
@@ -109,7 +109,7 @@ func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
 			s.keepAlive(ctx, t, o, fmt.Sprintf("host-%d", i), kill)
 		})
 	}
-	for s.size() < hosts {
+	for s.countHosts() < hosts {
 		time.Sleep(10 * time.Millisecond)
 	}
 	return s
@@ -133,8 +133,8 @@ func wrongClocks(hosts int) (n int) {
 	return n
 }
 
-// set sets the URL of a machine's host. An empty URL removes the host.
-func (b *balancer) set(machine, at string) {
+// setHost sets the URL of a machine's host. An empty URL removes the host.
+func (b *balancer) setHost(machine, at string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at == "" {
@@ -146,7 +146,7 @@ func (b *balancer) set(machine, at string) {
 
 func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
 	for {
-		resp, err := b.try(r)
+		resp, err := b.sendOnce(r)
 		if e, ok := errors.AsType[*net.OpError](err); !ok || e.Op != "dial" || r.Context().Err() != nil {
 			return resp, err
 		}
@@ -158,7 +158,7 @@ func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
 
 var errNoHost = errors.New("no host")
 
-func (b *balancer) try(r *http.Request) (*http.Response, error) {
+func (b *balancer) sendOnce(r *http.Request) (*http.Response, error) {
 	b.mu.Lock()
 	var all []string
 	for _, at := range b.hosts {
@@ -190,12 +190,12 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	target := site.target(t, owner, "ledger")
+	target := site.projectTarget(t, owner, "ledger")
 	caller := func() *functions.Client {
 		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target, Once: true}
 	}
 	begin := time.Now()
-	insist(t, func() error {
+	retryUntilSuccess(t, func() error {
 		settings := functions.Settings{Schedules: []functions.Schedule{{Cron: "* * * * *", Function: "tick"}}}
 		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, settings)
 		if errors.Is(err, functions.ErrStaleSequence) { // the host was killed after it had deployed
@@ -203,34 +203,34 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 		}
 		return err
 	})
-	var told tally
+	var calls callRecorder
 	var calling sync.WaitGroup
 	during, end := context.WithCancel(t.Context())
 	defer calling.Wait()
 	defer end()
 	for i := range 2 * *hosts {
-		calling.Go(func() { told.call(during, t, caller(), fmt.Sprintf("caller-%d", i)) })
+		calling.Go(func() { calls.keepCalling(during, t, caller(), fmt.Sprintf("caller-%d", i)) })
 	}
 	time.Sleep(*hostsTime / 2)
-	failovers := site.database.fail(grows(t, told.answered, 2**hosts))
+	failovers := site.database.failOver(newProgressWaiter(t, calls.countAnswered, 2**hosts))
 	time.Sleep(*hostsTime / 2)
 	end()
 	calling.Wait()
 	kills := site.kills.Load()
-	told.check(t, caller())
-	told.checkSchedule(t, caller(), begin)
+	calls.checkOutcomes(t, caller())
+	calls.checkSchedule(t, caller(), begin)
 	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: outcomes %v, the longest wait %v; violations: %d\n    %s",
-		*hosts, wrongClocks(*hosts), kills, failovers, told.outcomes, told.longest.Round(time.Millisecond), told.violations, told.reasons())
-	if strings.Contains(told.reasons(), string(functions.CodeStorageRolledBack)) {
+		*hosts, wrongClocks(*hosts), kills, failovers, calls.outcomes, calls.longest.Round(time.Millisecond), calls.violations, calls.formatErrors())
+	if strings.Contains(calls.formatErrors(), string(functions.CodeStorageRolledBack)) {
 		t.Error("callers got a rollback error, although the failover lost no data")
 	}
-	if told.done < 20 {
+	if calls.done < 20 {
 		t.Error("too little activity: want at least 20 successful calls")
 	}
 }
 
-// insist repeats do until it succeeds, and fails the test after harness.Timeout.
-func insist(t testing.TB, do func() error) {
+// retryUntilSuccess repeats do until it succeeds, and fails the test after harness.Timeout.
+func retryUntilSuccess(t testing.TB, do func() error) {
 	t.Helper()
 	limit := time.Now().Add(harness.Timeout)
 	for err := do(); err != nil; err = do() {
@@ -241,13 +241,13 @@ func insist(t testing.TB, do func() error) {
 	}
 }
 
-func (b *balancer) size() int {
+func (b *balancer) countHosts() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.hosts)
 }
 
-func (s *functionSite) target(t testing.TB, owner ed25519.PrivateKey, project string) functions.Target {
+func (s *functionSite) projectTarget(t testing.TB, owner ed25519.PrivateKey, project string) functions.Target {
 	t.Helper()
 	c, err := client.New(client.Config{ClusterID: s.cluster.File().ClusterID, Endpoints: s.cluster.File().Endpoints, Root: s.world.Root()})
 	if err != nil {
@@ -266,20 +266,20 @@ func (s *functionSite) target(t testing.TB, owner ed25519.PrivateKey, project st
 }
 
 // keepAlive runs a host until ctx ends, and restarts it when it exits. With killRandomly, it also kills the host at random times.
-func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, machine string, often bool) {
+func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostConfig, machine string, killRandomly bool) {
 	for ctx.Err() == nil {
 		alive, kill := context.WithCancel(ctx)
-		err := o.live(alive, machine, 0, func(pid int, at string) {
-			b.set(machine, at)
+		err := o.runProcess(alive, machine, 0, func(pid int, at string) {
+			b.setHost(machine, at)
 			b.mu.Lock()
 			b.pids[machine] = pid
 			b.mu.Unlock()
-			if often { // the timer starts only now, because a busy machine starts hosts slowly
-				time.AfterFunc(*hostsTime/4+rand.N(*hostsTime/2), func() { b.killWhenSpared(alive, machine, kill) })
+			if killRandomly { // the timer starts only now, because a busy machine starts hosts slowly
+				time.AfterFunc(*hostsTime/4+rand.N(*hostsTime/2), func() { b.killWhenRedundant(alive, machine, kill) })
 			}
 		})
 		kill()
-		b.set(machine, "")
+		b.setHost(machine, "")
 		if _, ended := errors.AsType[*exec.ExitError](err); ended {
 			t.Log(err)
 			time.Sleep(time.Second) // as systemd waits
@@ -293,28 +293,28 @@ func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, mac
 	}
 }
 
-// killWhenSpared kills a host as soon as enough other hosts serve. It gives up when ctx ends.
-func (b *balancer) killWhenSpared(life context.Context, machine string, kill func()) {
-	for life.Err() == nil {
+// killWhenRedundant kills a host as soon as enough other hosts serve. It gives up when ctx ends.
+func (b *balancer) killWhenRedundant(ctx context.Context, machine string, kill func()) {
+	for ctx.Err() == nil {
 		b.mu.Lock()
-		spared := len(b.hosts) > b.least
-		if spared {
+		redundant := len(b.hosts) > b.least
+		if redundant {
 			delete(b.hosts, machine)
 		}
 		b.mu.Unlock()
-		if spared {
+		if redundant {
 			kill()
 			return
 		}
 		select {
-		case <-life.Done():
+		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// tally makes numbered calls to callsLedger, and records the outcomes that the callers see.
-type tally struct {
+// callRecorder makes numbered calls to callsLedger, and records the outcomes that the callers see.
+type callRecorder struct {
 	mu                       sync.Mutex
 	calls                    map[string][]outcome
 	done, failed, violations int
@@ -335,9 +335,9 @@ func (o outcome) isContradictedBy(times int) bool {
 	return times > 1 || (o.done && times != 1) || (o.never && times != 0)
 }
 
-// call calls add with increasing numbers until ctx ends. Each response names the call that ran before it. That must be the last
+// keepCalling calls add with increasing numbers until ctx ends. Each response names the call that ran before it. That must be the last
 // acknowledged call, or one with an unknown outcome. Such a call may run late, but only one response may name it.
-func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
+func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
 	unknown := map[int]bool{}
 	for n, last := 1, 0; ctx.Err() == nil; n++ {
 		args, _ := json.Marshal([]any{caller, n})
@@ -345,16 +345,16 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 		r, err := c.Call(t.Context(), "add", args)
 		took := time.Since(begin)
 		a.mu.Lock()
-		word := functions.OutcomeOf(err)
+		reported := functions.OutcomeOf(err)
 		// These hosts are honest, so even their unauthenticated refusals must be true.
 		refused := err != nil && !errors.Is(err, functions.ErrUnknown)
-		o := outcome{number: n, done: word == functions.OutcomeHappened, never: word == functions.OutcomeNotHappened || refused}
+		o := outcome{number: n, done: reported == functions.OutcomeHappened, never: reported == functions.OutcomeNotHappened || refused}
 		if a.calls == nil {
 			a.calls = map[string][]outcome{}
 			a.errors = map[string]int{}
 			a.outcomes = map[functions.Outcome]int{}
 		}
-		a.outcomes[word]++
+		a.outcomes[reported]++
 		a.calls[caller] = append(a.calls[caller], o)
 		a.longest = max(a.longest, took)
 		if err == nil {
@@ -373,7 +373,7 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 				unknown[n] = true
 			}
 			a.failed++
-			a.errors[plainly(reason(err))]++
+			a.errors[normalizeMessage(errorMessage(err))]++
 		}
 		a.mu.Unlock()
 		if errors.Is(err, functions.ErrBusy) {
@@ -385,15 +385,15 @@ func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, cal
 // busyPause is how long a caller waits after ErrBusy.
 const busyPause = 500 * time.Millisecond
 
-// answered is how many calls have succeeded.
-func (a *tally) answered() int {
+// countAnswered is how many calls have succeeded.
+func (a *callRecorder) countAnswered() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.done
 }
 
-// reasons lists the callers' errors with their counts.
-func (a *tally) reasons() string {
+// formatErrors lists the callers' errors with their counts.
+func (a *callRecorder) formatErrors() string {
 	var lines []string
 	for text, n := range a.errors {
 		lines = append(lines, fmt.Sprintf("%d × %s", n, text))
@@ -402,14 +402,14 @@ func (a *tally) reasons() string {
 	return strings.Join(lines, "\n    ")
 }
 
-// check reads how often each call has run, and compares that with the outcome that its caller saw.
-func (a *tally) check(t *testing.T, c *functions.Client) {
+// checkOutcomes reads how often each call has run, and compares that with the outcome that its caller saw.
+func (a *callRecorder) checkOutcomes(t *testing.T, c *functions.Client) {
 	t.Helper()
 	for caller, calls := range a.calls {
 		for _, o := range calls {
 			args, _ := json.Marshal([]any{caller, o.number})
 			var times int
-			insist(t, func() error {
+			retryUntilSuccess(t, func() error {
 				r, err := c.Call(t.Context(), "times", args)
 				if err != nil {
 					return err
@@ -427,12 +427,12 @@ func (a *tally) check(t *testing.T, c *functions.Client) {
 // checkSchedule checks that an every-minute schedule has run at most once for each minute that has begun on any host's clock. With sixteen
 // hosts or more, it also waits for the first run. That can take minutes, because killed hosts own the schedule for part of the time, and a
 // clock may be ahead.
-func (a *tally) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
+func (a *callRecorder) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
 	t.Helper()
 	const manyHosts, firstRun = 16, 5 * time.Minute
 	var runs int64
 	for ; ; time.Sleep(time.Second) {
-		insist(t, func() error {
+		retryUntilSuccess(t, func() error {
 			r, err := c.Call(t.Context(), "ticks", []byte("[]"))
 			if err != nil {
 				return err

@@ -62,7 +62,7 @@ func TestFunctionHostUpdate(t *testing.T) {
 	}
 	w.ApprovePolicy(alice, document(second, third))
 	w.WriteHostConfig("third.yaml", "3", "data/policy", runtime, api, admin)
-	stop := callAgainAndAgain(w, entry, want)
+	stop := callContinuously(w, entry, want)
 	if code := host.Stop(t); code != 0 {
 		t.Errorf("the second build ended with exit code %d", code)
 	}
@@ -80,9 +80,9 @@ func TestFunctionHostUpdate(t *testing.T) {
 // callers is the number of concurrent callers while a host is replaced.
 const callers = 6
 
-// callAgainAndAgain runs the command in a loop in each caller. Every run must print want, or fail with a connection error. The function
+// callContinuously runs the command in a loop in each caller. Every run must print want, or fail with a connection error. The function
 // returns once each caller has had a response. stop waits for three more responses to each.
-func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (stop func()) {
+func callContinuously(w *testcluster.Cluster, command []string, want string) (stop func()) {
 	ctx, cancel := context.WithCancel(w.T.Context())
 	var work, begun sync.WaitGroup
 	w.T.Cleanup(func() { cancel(); work.Wait() })
@@ -101,9 +101,9 @@ func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (s
 				sent++
 				switch {
 				case r.Code != 0 && !strings.Contains(r.Stderr, "connection refused") && !strings.Contains(r.Stderr, "EOF") && !strings.Contains(r.Stderr, "reset"):
-					w.T.Errorf("call %d: %s", sent, r.Stderr)
+					w.T.Errorf("call %d failed with something other than a connection error: %s", sent, r.Stderr)
 				case r.Code == 0 && r.Stdout != want:
-					w.T.Errorf("call %d: %s", sent, r.Stdout)
+					w.T.Errorf("call %d returned a wrong result: %s", sent, r.Stdout)
 				case r.Code == 0:
 					answered++
 					gap, last = max(gap, time.Since(last)), time.Now()
@@ -122,7 +122,7 @@ func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (s
 		work.Wait()
 		w.T.Logf("%d callers, %d calls, %d while nobody listened, longest time of a caller without an answer %.2f s", callers, sent, sent-answered, gap.Seconds())
 		if answered < 3*callers {
-			w.T.Errorf("%d answers", answered)
+			w.T.Errorf("got %d responses, want at least three for each caller", answered)
 		}
 	}
 }

@@ -42,7 +42,7 @@ import (
 func BenchmarkRegisters(b *testing.B) {
 	dir := b.TempDir()
 	server := postgrestest.Start(b, "max_connections=300")
-	o := hostOrder{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL()}
+	o := hostConfig{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL()}
 	world, err := sim.CreateWorld(o.World)
 	if err != nil {
 		b.Fatal(err)
@@ -70,8 +70,8 @@ func BenchmarkRegisters(b *testing.B) {
 			var commits, swaps [2]int64
 			for b.Loop() {
 				for side, name := range []string{"own", "shared"} {
-					var all written
-					used := costOf(b, server, hosts, func() { all = write(b, hosts, name) })
+					var all writeReport
+					used := costOf(b, server, hosts, func() { all = writeOnAllHosts(b, hosts, name) })
 					cost[side] = append(cost[side], (used-idle).Seconds()/float64(all.Commits))
 					took[side] = append(took[side], all.Median)
 					commits[side], swaps[side] = commits[side]+all.Commits, swaps[side]+all.Swaps
@@ -90,8 +90,8 @@ func BenchmarkRegisters(b *testing.B) {
 
 const writingTime = 2 * time.Second
 
-// written is a host's report about one period of writing.
-type written struct {
+// writeReport is a host's report about one period of writing.
+type writeReport struct {
 	Commits, Swaps int64
 	Median         float64 // seconds
 }
@@ -99,43 +99,43 @@ type written struct {
 // writingHost is a child process that runs writeStores.
 type writingHost struct {
 	*processtest.Process
-	orders io.Writer
-	says   chan string
+	input  io.Writer
+	output chan string
 }
 
-func startWriting(b *testing.B, o hostOrder) *writingHost {
+func startWriting(b *testing.B, o hostConfig) *writingHost {
 	b.Helper()
 	raw, err := json.Marshal(o)
 	if err != nil {
 		b.Fatal(err)
 	}
-	h := &writingHost{Process: &processtest.Process{Cmd: exec.Command(os.Args[0])}, says: make(chan string, 1)}
+	h := &writingHost{Process: &processtest.Process{Cmd: exec.Command(os.Args[0])}, output: make(chan string, 1)}
 	h.Cmd.Env, h.Cmd.Stderr = append(os.Environ(), hostVariable+"="+string(raw)), os.Stderr
-	h.OnLine, h.OnExit = func(line string) { h.says <- line }, func(error) { close(h.says) }
-	if h.orders, err = h.Cmd.StdinPipe(); err == nil {
+	h.OnLine, h.OnExit = func(line string) { h.output <- line }, func(error) { close(h.output) }
+	if h.input, err = h.Cmd.StdinPipe(); err == nil {
 		err = h.Start()
 	}
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.Cleanup(h.Kill)
-	if line := <-h.says; line != "ready" {
+	if line := <-h.output; line != "ready" {
 		b.Fatalf("the host printed %q, want ready", line)
 	}
 	return h
 }
 
-// write makes all hosts write for writingTime to the stores of one variant, "own" or "shared", and combines their reports.
-func write(b *testing.B, hosts []*writingHost, side string) (all written) {
+// writeOnAllHosts makes all hosts write for writingTime to the stores of one variant, "own" or "shared", and combines their reports.
+func writeOnAllHosts(b *testing.B, hosts []*writingHost, side string) (all writeReport) {
 	b.Helper()
 	for _, h := range hosts {
-		if _, err := fmt.Fprintln(h.orders, side); err != nil {
+		if _, err := fmt.Fprintln(h.input, side); err != nil {
 			b.Fatal(err)
 		}
 	}
 	for _, h := range hosts {
-		var one written
-		if err := json.Unmarshal([]byte(<-h.says), &one); err != nil || one.Commits == 0 {
+		var one writeReport
+		if err := json.Unmarshal([]byte(<-h.output), &one); err != nil || one.Commits == 0 {
 			b.Fatalf("a host has written %+v, %v", one, err)
 		}
 		all.Commits += one.Commits
@@ -149,7 +149,7 @@ func write(b *testing.B, hosts []*writingHost, side string) (all written) {
 func costOf(b *testing.B, server *postgrestest.Server, hosts []*writingHost, do func()) time.Duration {
 	b.Helper()
 	all := func() (sum time.Duration) {
-		pids := append(backends(b, server), os.Getpid())
+		pids := append(databasePIDs(b, server), os.Getpid())
 		for _, h := range hosts {
 			pids = append(pids, h.Cmd.Process.Pid)
 		}
@@ -163,8 +163,8 @@ func costOf(b *testing.B, server *postgrestest.Server, hosts []*writingHost, do 
 	return all() - before
 }
 
-// backends returns the ids of the database's processes.
-func backends(b *testing.B, server *postgrestest.Server) (pids []int) {
+// databasePIDs returns the ids of the database's processes.
+func databasePIDs(b *testing.B, server *postgrestest.Server) (pids []int) {
 	b.Helper()
 	raw, err := os.ReadFile(filepath.Join(server.Dir, "data", "postmaster.pid"))
 	if err != nil {
@@ -202,7 +202,7 @@ func (c swapCounter) Swap(ctx context.Context, version uint64, digest [32]byte) 
 
 // writeStores is the main function of the benchmark's child processes. It opens the stores of both variants. For each input line, "own" or
 // "shared", it writes to those stores and prints a report.
-func writeStores(ctx context.Context, o *hostOrder) error {
+func writeStores(ctx context.Context, o *hostConfig) error {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {
 		return err
@@ -284,7 +284,7 @@ func writeStores(ctx context.Context, o *hostOrder) error {
 }
 
 // writeFor reads and updates all stores concurrently for the given time, and at least once.
-func writeFor(ctx context.Context, stores []*persist.Map, last time.Duration) (w written, err error) {
+func writeFor(ctx context.Context, stores []*persist.Map, last time.Duration) (w writeReport, err error) {
 	var mu sync.Mutex // guards times and err
 	var times []float64
 	var all sync.WaitGroup
@@ -305,5 +305,5 @@ func writeFor(ctx context.Context, stores []*persist.Map, last time.Duration) (w
 		})
 	}
 	all.Wait()
-	return written{Commits: int64(len(times)), Median: benchtest.Median(times)}, err
+	return writeReport{Commits: int64(len(times)), Median: benchtest.Median(times)}, err
 }

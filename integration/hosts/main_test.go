@@ -13,7 +13,7 @@ import (
 // TestMain runs a host instead of the tests, if a test has started this process as one.
 func TestMain(m *testing.M) {
 	if order := os.Getenv(hostVariable); order != "" {
-		if err := storeHost(context.Background(), order); err != nil {
+		if err := runChildHost(context.Background(), order); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}

@@ -24,19 +24,19 @@ import (
 func TestRotationEndsAMove(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	rotateInAMove(t, true)
+	rotateDuringMigration(t, true)
 }
 
 // TestMoveGoesOnAfterARotation checks that an unfinished migration between current hosts can be resumed after a key rotation.
 func TestMoveGoesOnAfterARotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	rotateInAMove(t, false)
+	rotateDuringMigration(t, false)
 }
 
-// rotateInAMove interrupts 'fn move' between two hosts, rotates the keys, and then completes the migration. With byScript, the destination
+// rotateDuringMigration interrupts 'fn move' between two hosts, rotates the keys, and then completes the migration. With byScript, the destination
 // appears to have an old API revision, so the command falls back to the mover script.
-func rotateInAMove(t *testing.T, byScript bool) {
+func rotateDuringMigration(t *testing.T, byScript bool) {
 	w := testcluster.New(t)
 	w.StartNode("a", "--genesis")
 	alice := governtest.New(1)

@@ -33,58 +33,58 @@ const databasePassword = "correct-horse-battery"
 
 func withPassword(url string) string { return url + "&password=" + databasePassword }
 
-// types runs claviger, and logs and returns its output. It requires the exit code, and that the output does not contain the password.
-func (s *daemonSite) types(t *testing.T, code int, args ...string) string {
+// runLogged runs claviger, and logs and returns its output. It requires the exit code, and that the output does not contain the password.
+func (s *daemonSite) runLogged(t *testing.T, code int, args ...string) string {
 	t.Helper()
 	r := s.Run(append([]string{"claviger"}, args...)...)
-	said := r.Stdout + r.Stderr
-	t.Logf("$ claviger %s\n%s", strings.Join(args, " "), said)
-	if r.Code != code || strings.Contains(said, databasePassword) {
+	output := r.Stdout + r.Stderr
+	t.Logf("$ claviger %s\n%s", strings.Join(args, " "), output)
+	if r.Code != code || strings.Contains(output, databasePassword) {
 		t.Fatalf("exit code %d, want %d and no password", r.Code, code)
 	}
-	return said
+	return output
 }
 
-// restores checks a backup, replaces the database server with an empty one, and restores the backup through PgBouncer. On the way, it
+// restoreToNewServer checks a backup, replaces the database server with an empty one, and restores the backup through PgBouncer. On the way, it
 // checks that a restore refuses a used database, a directory, and a damaged backup.
-func (s *daemonSite) restores(t *testing.T, file string) {
+func (s *daemonSite) restoreToNewServer(t *testing.T, file string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.Dir, file))
 	if err != nil || bytes.Contains(raw, []byte(databasePassword)) {
 		t.Fatalf("the backup has the password, or is not there: %v", err)
 	}
-	if said := s.types(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
+	if said := s.runLogged(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
 		t.Error("'backup check' does not warn that a restore must be approved")
 	}
-	s.types(t, 2, "backup", "restore", file, s.store)
-	s.types(t, 2, "backup", "restore", file, "data/restored")
+	s.runLogged(t, 2, "backup", "restore", file, s.store)
+	s.runLogged(t, 2, "backup", "restore", file, "data/restored")
 	s.server.Stop(t)
 	s.server = postgrestest.Start(t)
 	s.store = withPassword(s.server.URL())
 	raw[len(raw)/3] ^= 1
 	s.WriteFile("damaged.backup", string(raw))
-	if said := s.types(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(said, "damaged") {
+	if said := s.runLogged(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(said, "damaged") {
 		t.Error("'backup restore' does not report that the backup is damaged")
 	}
-	s.types(t, 0, "backup", "restore", file, withPassword(s.server.Pooler(t))+"&default_query_exec_mode=cache_describe")
+	s.runLogged(t, 0, "backup", "restore", file, withPassword(s.server.Pooler(t))+"&default_query_exec_mode=cache_describe")
 }
 
-// acceptsAll matches the command that a process suggests while it waits for approval of a restored database.
-var acceptsAll = regexp.MustCompile(`claviger (cluster registers --accept-all [\w.]+)`)
+// acceptAllCommand matches the command that a process suggests while it waits for approval of a restored database.
+var acceptAllCommand = regexp.MustCompile(`claviger (cluster registers --accept-all [\w.]+)`)
 
 // acceptAll runs the command that the waiting processes suggest, once, and waits until all of them are ready.
 func (s *daemonSite) acceptAll(t *testing.T, waiting ...*processtest.Process) {
 	t.Helper()
 	var command []string
 	for _, p := range waiting {
-		if command = acceptsAll.FindStringSubmatch(p.Tail()); command == nil || strings.Contains(p.Tail(), "msg=ready") {
+		if command = acceptAllCommand.FindStringSubmatch(p.Tail()); command == nil || strings.Contains(p.Tail(), "msg=ready") {
 			t.Fatalf("want the process to wait for approval and suggest a command, got: %s", p.Tail())
 		}
 	}
 	t.Log(waiting[0].Tail())
-	s.types(t, 0, append(strings.Fields(command[1]), "--key", "operator.key", "--sim", "world.json")...)
+	s.runLogged(t, 0, append(strings.Fields(command[1]), "--key", "operator.key", "--sim", "world.json")...)
 	for _, p := range waiting {
-		s.await(t, "a process goes on by itself", func() bool { return strings.Contains(p.Tail(), "msg=ready") })
+		s.waitFor(t, "a process goes on by itself", func() bool { return strings.Contains(p.Tail(), "msg=ready") })
 		if strings.Contains(p.Tail(), databasePassword) {
 			t.Errorf("the log has the password: %s", p.Tail())
 		}
@@ -98,9 +98,9 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 	t.Parallel()
 	s := startDaemonSite(t)
 	s.store = withPassword(s.store)
-	s.host(t, "fn-0", "", "")
-	s.host(t, "fn-1", "", "")
-	projects := []*functions.Client{s.deploy(t, "first", callsLedger, functions.Settings{}), s.deploy(t, "second", callsLedger, functions.Settings{})}
+	s.startHost(t, "fn-0", "", "")
+	s.startHost(t, "fn-1", "", "")
+	projects := []*functions.Client{s.deployProject(t, "first", callsLedger, functions.Settings{}), s.deployProject(t, "second", callsLedger, functions.Settings{})}
 	add := func(c *functions.Client, n int) (before int, err error) {
 		r, err := c.Call(t.Context(), "add", fmt.Appendf(nil, `["ada", %d]`, n))
 		if err != nil {
@@ -126,19 +126,19 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 			count.Store(int64(n))
 		}
 	})
-	s.await(t, "the first calls", func() bool { return count.Load() >= 3 })
+	s.waitFor(t, "the first calls", func() bool { return count.Load() >= 3 })
 	least := int(count.Load())
-	s.types(t, 0, "backup", "create", "data/fn-1", "monday.backup")
+	s.runLogged(t, 0, "backup", "create", "data/fn-1", "monday.backup")
 	most := int(count.Load()) + 1
-	s.await(t, "calls after the backup", func() bool { return int(count.Load()) > most })
+	s.waitFor(t, "calls after the backup", func() bool { return int(count.Load()) > most })
 	end()
 	calling.Wait()
 	for _, name := range []string{"fn-0", "fn-1"} {
 		s.daemon[name].Kill()
-		s.set(name, "")
+		s.setHost(name, "")
 	}
 
-	s.restores(t, "monday.backup")
+	s.restoreToNewServer(t, "monday.backup")
 	var waiting []*processtest.Process
 	for _, name := range []string{"fn-2", "fn-3"} {
 		api := harness.Address(t)
@@ -146,15 +146,15 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 		s.WriteFile(name+".yaml", fmt.Sprintf("listen: {api: %s, admin: %s}\ndata: data/%s\ncluster: cluster.json\nopen_to_any_owner: true\nstore: %q\n"+
 			"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, clock: clock}\n", api, s.admin[name], name, s.store, name))
 		waiting = append(waiting, s.StartDaemon("waiting for approval", "claviger-fn-sim", name+".yaml"))
-		s.set(name, "http://"+api)
-		if ready, alert := s.missing(name); !acceptsAll.MatchString(ready) || alert != "operators" {
+		s.setHost(name, "http://"+api)
+		if ready, alert := s.queryMissing(name); !acceptAllCommand.MatchString(ready) || alert != "operators" {
 			t.Errorf("/readyz returned %q and claviger_missing has %q, want the command to approve and operators", ready, alert)
 		}
 	}
 	s.acceptAll(t, waiting...)
 	var had [2]int
 	for i, name := range []string{"first", "second"} {
-		c := s.client(t, name, callsLedger) // a new client, which has not seen the newer state
+		c := s.newClient(t, name, callsLedger) // a new client, which has not seen the newer state
 		for n := 1000_000; n < 1000_004; n++ {
 			before, err := add(c, n)
 			if had[i] == 0 {
@@ -171,14 +171,14 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 	if had[1] < least || had[0] > most || !consistent {
 		t.Errorf("the restored projects end at %v, want one snapshot from between calls %d and %d", had, least, most+1)
 	}
-	s.types(t, 0, "backup", "create", "data/fn-2", "tuesday.backup")
+	s.runLogged(t, 0, "backup", "create", "data/fn-2", "tuesday.backup")
 }
 
-// instance starts an instance of the app in apphosts_test.go, and waits for a text in its log. The instance joins the balancer once it
+// startAppInstance starts an instance of the app in apphosts_test.go, and waits for a text in its log. The instance joins the balancer once it
 // listens.
-func (s *daemonSite) instance(t *testing.T, name, until string) *processtest.Process {
+func (s *daemonSite) startAppInstance(t *testing.T, name, until string) *processtest.Process {
 	t.Helper()
-	order, err := json.Marshal(hostOrder{App: true, Machine: name, Database: s.store, World: filepath.Join(s.Dir, "world.json"), Cluster: filepath.Join(s.Dir, "cluster.json")})
+	order, err := json.Marshal(hostConfig{App: true, Machine: name, Database: s.store, World: filepath.Join(s.Dir, "world.json"), Cluster: filepath.Join(s.Dir, "cluster.json")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,14 +186,14 @@ func (s *daemonSite) instance(t *testing.T, name, until string) *processtest.Pro
 	p.Cmd.Env, p.Cmd.Stdout = append(os.Environ(), hostVariable+"="+string(order)), io.Discard
 	p.OnLine = func(line string) {
 		if _, url, ok := strings.Cut(line, "msg=listening url="); ok {
-			s.set(name, url)
+			s.setHost(name, url)
 		}
 	}
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
 	harness.Supervise(t, name, p)
-	s.await(t, name+" says "+until, func() bool { return strings.Contains(p.Tail(), until) || !p.Lives() })
+	s.waitFor(t, name+" says "+until, func() bool { return strings.Contains(p.Tail(), until) || !p.Lives() })
 	if !p.Lives() {
 		t.Fatalf("the app instance has exited:\n%s", p.Tail())
 	}
@@ -206,8 +206,8 @@ func TestBackupOfAppInstances(t *testing.T) {
 	t.Parallel()
 	s := startDaemonSite(t)
 	s.store = withPassword(s.store)
-	old := []*processtest.Process{s.instance(t, "app-0", "msg=listening"), s.instance(t, "app-1", "msg=listening")}
-	s.await(t, "both serve", func() bool { return s.size() == 2 })
+	old := []*processtest.Process{s.startAppInstance(t, "app-0", "msg=listening"), s.startAppInstance(t, "app-1", "msg=listening")}
+	s.waitFor(t, "both serve", func() bool { return s.countHosts() == 2 })
 	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
 	if err != nil {
 		t.Fatal(err)
@@ -221,7 +221,7 @@ func TestBackupOfAppInstances(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ada := &correspondent{Client: c}
+	ada := &mailSender{Client: c}
 	var count atomic.Int64
 	ctx, end := context.WithCancel(t.Context())
 	var writing sync.WaitGroup
@@ -229,38 +229,38 @@ func TestBackupOfAppInstances(t *testing.T) {
 	defer end()
 	writing.Go(func() {
 		for n := 1; ctx.Err() == nil; n++ {
-			if _, err := ada.send(t.Context(), atOnce, n); err != nil {
+			if _, err := ada.sendNumber(t.Context(), topicImmediate, n); err != nil {
 				t.Errorf("send a message during the backup: %v", err)
 				return
 			}
 			count.Store(int64(n))
 		}
 	})
-	s.await(t, "the first letters", func() bool { return count.Load() >= 3 })
+	s.waitFor(t, "the first letters", func() bool { return count.Load() >= 3 })
 	least := int(count.Load())
-	s.types(t, 0, "backup", "create", "app-1", "monday.backup")
+	s.runLogged(t, 0, "backup", "create", "app-1", "monday.backup")
 	most := int(count.Load()) + 1
-	s.await(t, "letters after the backup", func() bool { return int(count.Load()) > most })
+	s.waitFor(t, "letters after the backup", func() bool { return int(count.Load()) > most })
 	end()
 	writing.Wait()
 	for i, p := range old {
 		p.Kill()
-		s.set(fmt.Sprint("app-", i), "")
+		s.setHost(fmt.Sprint("app-", i), "")
 	}
 
-	s.restores(t, "monday.backup")
-	s.acceptAll(t, s.instance(t, "app-2", "waiting for approval"), s.instance(t, "app-3", "waiting for approval"))
-	s.await(t, "both serve", func() bool { return s.size() == 2 })
-	if _, err := ada.send(t.Context(), atOnce, 1000_000); !errors.Is(err, client.ErrRolledBack) {
+	s.restoreToNewServer(t, "monday.backup")
+	s.acceptAll(t, s.startAppInstance(t, "app-2", "waiting for approval"), s.startAppInstance(t, "app-3", "waiting for approval"))
+	s.waitFor(t, "both serve", func() bool { return s.countHosts() == 2 })
+	if _, err := ada.sendNumber(t.Context(), topicImmediate, 1000_000); !errors.Is(err, client.ErrRolledBack) {
 		t.Errorf("send from a client that has seen newer data: got %v, want ErrRolledBack", err)
 	}
-	if err := ada.Resume(t.Context(), atOnce); err != nil {
+	if err := ada.Resume(t.Context(), topicImmediate); err != nil {
 		t.Fatal(err)
 	}
-	if had, err := ada.send(t.Context(), atOnce, 1000_001); err != nil || had < least || had > most {
+	if had, err := ada.sendNumber(t.Context(), topicImmediate, 1000_001); err != nil || had < least || had > most {
 		t.Errorf("the app had %d. The backup began after %d, and ended before %d: %v", had, least, most+1, err)
 	}
-	if before, err := ada.send(t.Context(), atOnce, 1000_002); err != nil || before != 1000_001 {
+	if before, err := ada.sendNumber(t.Context(), topicImmediate, 1000_002); err != nil || before != 1000_001 {
 		t.Errorf("the next message followed %d with error %v, want 1000001", before, err)
 	}
 }

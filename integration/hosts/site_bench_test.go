@@ -55,10 +55,10 @@ func BenchmarkRotation(b *testing.B) {
 			if place == "files" {
 				s.store = ""
 			}
-			s.underPolicy("2")
+			s.bindToPolicy("2")
 			s.image = "2"
 			limits := fmt.Sprintf("limits: {projects: %d, project_mib: %d}\n", *rotationProjects, *rotationMiB/2)
-			s.host(b, "fn", "", limits)
+			s.startHost(b, "fn", "", limits)
 			clients := s.fillProjects(b)
 			want := statesOf(b, clients)
 			busy := clients[:4] // the large project, and three small ones
@@ -67,7 +67,7 @@ func BenchmarkRotation(b *testing.B) {
 			s.reportCalls(b, "before", busy, func() { <-quiet })
 			began := time.Now()
 			s.reportCalls(b, "during", busy, func() {
-				s.aboutKeys(b, "rotate")
+				s.approveKeyCommand(b, "rotate")
 				for tick := time.Tick(100 * time.Millisecond); !s.daemon["fn"].Says("all stores have moved"); <-tick {
 					if !s.daemon["fn"].Lives() {
 						b.Fatal(s.daemon["fn"].Tail())
@@ -75,11 +75,11 @@ func BenchmarkRotation(b *testing.B) {
 				}
 			})
 			b.ReportMetric(time.Since(began).Seconds(), "s/rotation")
-			s.aboutKeys(b, "retire", "--counter", "1")
+			s.approveKeyCommand(b, "retire", "--counter", "1")
 			s.daemon["fn"].Stop(b)
-			s.host(b, "fn", "", limits)
+			s.startHost(b, "fn", "", limits)
 			for i := range clients {
-				clients[i] = s.client(b, fmt.Sprint("p", i), rotationLedger)
+				clients[i] = s.newClient(b, fmt.Sprint("p", i), rotationLedger)
 			}
 			if !slices.Equal(statesOf(b, clients), want) {
 				b.Fatal("projects have other keys or data after the retirement")
@@ -93,7 +93,7 @@ func (s *daemonSite) fillProjects(b *testing.B) []*functions.Client {
 	values := *rotationMiB * 64
 	clients := make([]*functions.Client, *rotationProjects)
 	for i := range clients {
-		clients[i] = s.deploy(b, fmt.Sprint("p", i), rotationLedger, functions.Settings{})
+		clients[i] = s.deployProject(b, fmt.Sprint("p", i), rotationLedger, functions.Settings{})
 		count := values / 4
 		if i > 0 {
 			count = (values-count)/(len(clients)-1) + 1
@@ -118,8 +118,8 @@ func statesOf(b *testing.B, clients []*functions.Client) (states []string) {
 	return states
 }
 
-// aboutKeys runs a subcommand of 'claviger key' for the policy of underPolicy, and submits it with the approver's signature.
-func (s *daemonSite) aboutKeys(t testing.TB, command ...string) {
+// approveKeyCommand runs a subcommand of 'claviger key' for the policy of bindToPolicy, and submits it with the approver's signature.
+func (s *daemonSite) approveKeyCommand(t testing.TB, command ...string) {
 	s.Claviger(slices.Concat([]string{"key"}, command, []string{"ops/functions", "--sim", "world.json", "--out", "keys.json"})...)
 	text, err := os.ReadFile(filepath.Join(s.Dir, "keys.json"))
 	if err != nil {
@@ -208,26 +208,26 @@ func BenchmarkSizes(t *testing.B) {
 	points := make([]map[int]cost, len(callKinds)) // by the number of hosts
 	t.Logf("%-6s %-20s %8s  %-10s %s", "hosts", "each call", "calls/s", "limit", strings.Join(partNames[:], "  "))
 	for hosts := 1; hosts <= 4; hosts++ {
-		s.host(t, fmt.Sprintf("fn-%d", hosts), "", "")
+		s.startHost(t, fmt.Sprintf("fn-%d", hosts), "", "")
 		for i := len(clients); i < 8; i++ {
-			clients = append(clients, s.deploy(t, fmt.Sprintf("sizes-%d", i), callsLedger, functions.Settings{}))
+			clients = append(clients, s.deployProject(t, fmt.Sprintf("sizes-%d", i), callsLedger, functions.Settings{}))
 		}
 		if hosts == 3 {
 			continue // reserved for testing the prediction
 		}
-		idle := s.idle(t, hosts)
+		idle := s.measureIdle(t, hosts)
 		for kind, k := range callKinds {
 			if points[kind] == nil {
 				points[kind] = map[int]cost{}
 			}
-			points[kind][hosts] = s.load(t, fmt.Sprintf("%-6d %-20s", hosts, k.name), idle, clients, func() int { return kind })
+			points[kind][hosts] = s.measureLoad(t, fmt.Sprintf("%-6d %-20s", hosts, k.name), idle, clients, func() int { return kind })
 		}
 	}
 	s.daemon["fn-4"].Stop(t)
-	s.set("fn-4", "")
+	s.setHost("fn-4", "")
 	delete(s.pids, "fn-4")
 	share := []float64{0.5, 0.35, 0.15, 0}
-	got := s.load(t, fmt.Sprintf("%-6d %-20s", 3, "50 % 35 % 15 %"), s.idle(t, 3), clients, func() int {
+	got := s.measureLoad(t, fmt.Sprintf("%-6d %-20s", 3, "50 % 35 % 15 %"), s.measureIdle(t, 3), clients, func() int {
 		switch n := rand.Float64(); {
 		case n < share[0]:
 			return 0
@@ -239,18 +239,18 @@ func BenchmarkSizes(t *testing.B) {
 	for part := range got {
 		want := 0.0
 		for kind, n := range share {
-			want += n * predict(points[kind], part, 3)
+			want += n * predictCost(points[kind], part, 3)
 		}
 		// Infrequent writes are rarely grouped into one commit, so also predict with the cost of a single writer.
-		most := want + share[2]*(predict(points[4], part, 3)-predict(points[2], part, 3))
+		most := want + share[2]*(predictCost(points[4], part, 3)-predictCost(points[2], part, 3))
 		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
 			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
 	}
 }
 
-// predict fits a line to the measurements by least squares, and evaluates it for a number of hosts. The variable is the share of relayed
+// predictCost fits a line to the measurements by least squares, and evaluates it for a number of hosts. The variable is the share of relayed
 // calls, which is (n-1)/n with n hosts.
-func predict(points map[int]cost, part, hosts int) float64 {
+func predictCost(points map[int]cost, part, hosts int) float64 {
 	x := func(hosts int) float64 { return float64(hosts-1) / float64(hosts) }
 	var n, sx, sy, sxx, sxy float64
 	for hosts, c := range points {
@@ -264,12 +264,12 @@ func predict(points map[int]cost, part, hosts int) float64 {
 	return (sy-slope*sx)/n + slope*x(hosts)
 }
 
-// idle returns what the site uses in one second without calls.
-func (s *daemonSite) idle(t testing.TB, hosts int) (c cost) {
+// measureIdle returns what the site uses in one second without calls.
+func (s *daemonSite) measureIdle(t testing.TB, hosts int) (c cost) {
 	t.Helper()
-	before, began := s.spent(t), time.Now()
+	before, began := s.totalCost(t), time.Now()
 	time.Sleep(*hostsTime)
-	after, took := s.spent(t), time.Since(began).Seconds()
+	after, took := s.totalCost(t), time.Since(began).Seconds()
 	for part := range c {
 		c[part] = (after[part] - before[part]) / took
 	}
@@ -285,8 +285,8 @@ func (c cost) String() (text string) {
 	return text
 }
 
-// load runs callers for a while, and returns the cost of one call, without the idle cost. next chooses each call's index in callKinds.
-func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
+// measureLoad runs callers for a while, and returns the cost of one call, without the idle cost. next chooses each call's index in callKinds.
+func (s *daemonSite) measureLoad(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
 	t.Helper()
 	run := func(last time.Duration) int64 {
 		var done atomic.Int64
@@ -313,12 +313,12 @@ func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*func
 		return done.Load()
 	}
 	run(*hostsTime / 4) // every host opens the projects
-	before := s.spent(t)
+	before := s.totalCost(t)
 	busy := machineBusy(t)
 	began := time.Now()
 	calls := float64(run(*hostsTime))
 	took := time.Since(began)
-	after := s.spent(t)
+	after := s.totalCost(t)
 	var c cost
 	for part := range c {
 		c[part] = (after[part] - before[part] - idle[part]*took.Seconds()) / math.Max(1, calls)
@@ -332,8 +332,8 @@ func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*func
 	return c
 }
 
-// spent is what the parts of the site have used up to now.
-func (s *daemonSite) spent(t testing.TB) (c cost) {
+// totalCost is what the parts of the site have used up to now.
+func (s *daemonSite) totalCost(t testing.TB) (c cost) {
 	t.Helper()
 	for _, pid := range s.pids {
 		c[ofHosts] += processorTime(t, strconv.Itoa(pid), false)
@@ -361,16 +361,16 @@ func (s *daemonSite) spent(t testing.TB) (c cost) {
 	if err := db.QueryRow(t.Context(), "select (pg_current_wal_insert_lsn() - '0/0')::float8 / 1024").Scan(&c[ofLog]); err != nil {
 		t.Fatal(err)
 	}
-	c[ofEntries] = s.applied(t)
+	c[ofEntries] = s.appliedIndex(t)
 	return c
 }
 
-// applied is how many entries the log of the cluster has.
-func (s *daemonSite) applied(t testing.TB) float64 {
+// appliedIndex is how many entries the log of the cluster has.
+func (s *daemonSite) appliedIndex(t testing.TB) float64 {
 	t.Helper()
 	s.admin["a"] = texttest.ReadSetting(t, filepath.Join(s.Dir, "a.yaml"), "admin: ")
 	defer delete(s.admin, "a")
-	for line := range strings.Lines(s.ask("a", "/metrics")) {
+	for line := range strings.Lines(s.getAdmin("a", "/metrics")) {
 		if value, ok := strings.CutPrefix(line, "claviger_raft_applied_index "); ok {
 			n, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
 			if err != nil {

@@ -24,13 +24,13 @@ import (
 func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
 	testtier.Release(t)
 	s := startDaemonSite(t)
-	s.host(t, "fn-0", "", "")
+	s.startHost(t, "fn-0", "", "")
 	s.store = s.server.Pooler(t) + "&default_query_exec_mode=cache_describe"
-	s.host(t, "fn-1", "", "")
+	s.startHost(t, "fn-1", "", "")
 	proxy := postgrestest.NewProxy(t, s.server)
 	s.store = proxy.URL()
-	s.host(t, "fn-2", "", "")
-	s.host(t, "fn-3", "", "")
+	s.startHost(t, "fn-2", "", "")
+	s.startHost(t, "fn-3", "", "")
 
 	t.Run("cluster away", func(t *testing.T) {
 		node := s.Nodes["a"].Cmd.Process
@@ -39,111 +39,111 @@ func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		s.day(t, "cluster away", func(d *badDay) {
+		s.runOutage(t, "cluster away", func(d *outageReport) {
 			signal(syscall.SIGSTOP)
 			defer signal(syscall.SIGCONT)
-			s.lacks(t, d, "cluster", time.Minute, "fn-0", "fn-1", "fn-2", "fn-3")
-		}).wants(t, "busy")
+			s.awaitMissing(t, d, "cluster", time.Minute, "fn-0", "fn-1", "fn-2", "fn-3")
+		}).wantErrorCode(t, "busy")
 	})
 	t.Run("database full", func(t *testing.T) {
-		s.day(t, "database full", func(d *badDay) {
+		s.runOutage(t, "database full", func(d *outageReport) {
 			s.server.Full(t, true, "claviger_functions.page", "claviger_functions.head")
 			defer s.server.Full(t, false, "claviger_functions.page", "claviger_functions.head")
-			s.lacks(t, d, "database", 15*time.Second, "fn-0", "fn-1", "fn-2", "fn-3")
-		}).wants(t, "storage_full")
+			s.awaitMissing(t, d, "database", 15*time.Second, "fn-0", "fn-1", "fn-2", "fn-3")
+		}).wantErrorCode(t, "storage_full")
 	})
 	t.Run("database slow", func(t *testing.T) {
-		s.day(t, "database slow", func(d *badDay) {
+		s.runOutage(t, "database slow", func(d *outageReport) {
 			proxy.Delay(300 * time.Millisecond)
 			defer proxy.Delay(0)
-			was := d.told.answered()
-			s.await(t, "calls over slow connections", func() bool { d.look(s); return d.told.answered() >= was+20 })
+			was := d.calls.countAnswered()
+			s.waitFor(t, "calls over slow connections", func() bool { d.observeHosts(s); return d.calls.countAnswered() >= was+20 })
 		})
 	})
 	t.Run("database silent", func(t *testing.T) {
-		s.day(t, "database silent", func(d *badDay) {
+		s.runOutage(t, "database silent", func(d *outageReport) {
 			proxy.Hold()
 			defer proxy.Release()
-			s.lacks(t, d, "database", 15*time.Second, "fn-2", "fn-3")
+			s.awaitMissing(t, d, "database", 15*time.Second, "fn-2", "fn-3")
 		})
 	})
-	t.Run("database restored", s.restored)
+	t.Run("database restored", s.testRestoredDatabase)
 }
 
-// lacks waits until all these hosts report the dependency as missing, and at least minDuration has passed.
-func (s *daemonSite) lacks(t *testing.T, d *badDay, part string, last time.Duration, hosts ...string) {
+// awaitMissing waits until all these hosts report the dependency as missing, and at least minDuration has passed.
+func (s *daemonSite) awaitMissing(t *testing.T, d *outageReport, part string, minDuration time.Duration, hosts ...string) {
 	t.Helper()
 	begin := time.Now()
-	s.await(t, "hosts miss the "+part, func() bool {
-		d.look(s)
+	s.waitFor(t, "hosts miss the "+part, func() bool {
+		d.observeHosts(s)
 		for _, name := range hosts {
-			if _, alert := s.missing(name); alert != part {
+			if _, alert := s.queryMissing(name); alert != part {
 				return false
 			}
 		}
-		return time.Since(begin) >= last
+		return time.Since(begin) >= minDuration
 	})
 }
 
-// wants checks that at least one caller got this error code.
-func (d *badDay) wants(t *testing.T, code functions.Code) {
+// wantErrorCode checks that at least one caller got this error code.
+func (d *outageReport) wantErrorCode(t *testing.T, code functions.Code) {
 	t.Helper()
-	if !strings.Contains(d.told.reasons(), "functions: "+string(code)) {
+	if !strings.Contains(d.calls.formatErrors(), "functions: "+string(code)) {
 		t.Errorf("no caller got the error %s", code)
 	}
 }
 
-// acceptance matches the command that a rollback error suggests.
-var acceptance = regexp.MustCompile(`claviger cluster registers --constraint '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
+// acceptCommand matches the command that a rollback error suggests.
+var acceptCommand = regexp.MustCompile(`claviger cluster registers --constraint '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
 
-// accept runs the command that a refusal names, as operators do.
-func (s *daemonSite) accept(t *testing.T, refusal string) {
+// acceptRollback runs the command that a refusal names, as operators do.
+func (s *daemonSite) acceptRollback(t *testing.T, refusal string) {
 	t.Helper()
-	m := acceptance.FindStringSubmatch(refusal)
+	m := acceptCommand.FindStringSubmatch(refusal)
 	if m == nil {
 		t.Fatalf("no command in %q", refusal)
 	}
 	s.Claviger("cluster", "registers", "--constraint", m[1], "--name", m[2], "--accept", m[3], "--key", "operator.key", "--sim", "world.json")
 }
 
-// restored rolls the database back while the hosts run. They must refuse the old state until the operators accept it.
-func (s *daemonSite) restored(t *testing.T) {
-	c := s.deploy(t, "restored", callsLedger, functions.Settings{})
+// testRestoredDatabase rolls the database back while the hosts run. They must refuse the old state until the operators accept it.
+func (s *daemonSite) testRestoredDatabase(t *testing.T) {
+	c := s.deployProject(t, "restored", callsLedger, functions.Settings{})
 	add := func() error {
 		_, err := c.Call(t.Context(), "tick", []byte("[]"))
 		return err
 	}
-	s.await(t, "a call", func() bool { return add() == nil })
+	s.waitFor(t, "a call", func() bool { return add() == nil })
 	restore := s.server.Backup(t)
 	s.awaitReady(t)
-	s.await(t, "a call after the backup", func() bool { return add() == nil })
+	s.waitFor(t, "a call after the backup", func() bool { return add() == nil })
 	// A call may change only its project's store. A new project changes the hosts' store too, so that each host must notice the restore.
 	attempts := 0
-	s.await(t, "a deployment after the backup", func() bool {
+	s.waitFor(t, "a deployment after the backup", func() bool {
 		attempts++
 		project := fmt.Sprint("after-backup-", attempts)
-		_, err := s.client(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, functions.Settings{})
+		_, err := s.newClient(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, functions.Settings{})
 		return err == nil
 	})
 	restore()
-	d := s.newDay()
+	d := s.newOutageReport()
 	said := map[string]bool{}
-	s.await(t, "the refusal of the old state", func() bool {
+	s.waitFor(t, "the refusal of the old state", func() bool {
 		err := add()
 		if err == nil {
 			t.Fatal("VIOLATION: data from the backup is served")
 		}
-		said[plainly(reason(err))] = true
+		said[normalizeMessage(errorMessage(err))] = true
 		return strings.Contains(err.Error(), string(functions.CodeStorageRolledBack))
 	})
-	s.lacks(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
-	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", list(said), list(d.ready), list(d.alerts), list(d.log))
+	s.awaitMissing(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
+	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", formatSet(said), formatSet(d.ready), formatSet(d.alerts), formatSet(d.log))
 	// First accept the hosts' shared store, which records the version of each project. A project with its own rollback register needs a second
 	// command, below.
-	s.accept(t, s.ask("fn-0", "/readyz"))
+	s.acceptRollback(t, s.getAdmin("fn-0", "/readyz"))
 	for name, p := range s.daemon {
 		p.Kill()
-		s.host(t, name, "", "")
+		s.startHost(t, name, "", "")
 	}
 	s.awaitReady(t)
 	c.AcceptOlderStateUnsafe()
@@ -152,7 +152,7 @@ func (s *daemonSite) restored(t *testing.T) {
 		err = add()
 	}
 	if err != nil && strings.Contains(err.Error(), string(functions.CodeStorageRolledBack)) {
-		s.accept(t, err.Error())
+		s.acceptRollback(t, err.Error())
 		err = add()
 	}
 	if err != nil {
@@ -179,7 +179,7 @@ func TestSiteScheduleOfAKilledHost(t *testing.T) {
 		}))
 		defer service.Close()
 		services = append(services, service.URL)
-		s.host(t, fmt.Sprintf("fn-%d", i), "", fmt.Sprintf("fetch: {private: [%q]}\n", service.URL))
+		s.startHost(t, fmt.Sprintf("fn-%d", i), "", fmt.Sprintf("fetch: {private: [%q]}\n", service.URL))
 	}
 	code := callsLedger + fmt.Sprintf(`
 export async function look() {
@@ -190,7 +190,7 @@ export async function look() {
 	}
 	throw new Error('no server answers');
 }`, strings.Join(services, "', '"))
-	c, first := s.client(t, "report", code), -1
+	c, first := s.newClient(t, "report", code), -1
 	for sequence := uint64(1); first < 0; sequence++ {
 		// Set the hosts' clock to ten seconds before a full minute. If a busy machine misses that minute, the loop tries again.
 		now := time.Now()
@@ -210,10 +210,10 @@ export async function look() {
 		}
 	}
 	t.Logf("host %d runs it and is killed", first)
-	s.set(fmt.Sprintf("fn-%d", first), "")
+	s.setHost(fmt.Sprintf("fn-%d", first), "")
 	s.daemon[fmt.Sprintf("fn-%d", first)].Kill()
 	begin := time.Now()
-	s.await(t, "another host runs it", func() bool { return len(began) > 0 })
+	s.waitFor(t, "another host runs it", func() bool { return len(began) > 0 })
 	second := <-began
 	t.Logf("host %d runs it again after %v", second, time.Since(begin).Round(time.Second))
 	close(answer)
@@ -224,8 +224,8 @@ export async function look() {
 		}
 		return string(r.Value)
 	}
-	s.await(t, "the schedule has run", func() bool { return ticks() == "1" })
-	s.host(t, fmt.Sprintf("fn-%d", first), "", "")
+	s.waitFor(t, "the schedule has run", func() bool { return ticks() == "1" })
+	s.startHost(t, fmt.Sprintf("fn-%d", first), "", "")
 	if got := ticks(); got != "1" || len(began) > 0 || first == second {
 		t.Errorf("the counter is %s after runs on hosts %d, %d and %d more; want 1, two different hosts, and no more runs", got, first, second, len(began))
 	}

@@ -29,12 +29,12 @@ func TestHAProxy(t *testing.T) {
 	s := startDaemonSite(t)
 	names := []string{"fn-1", "fn-2", "fn-3"}
 	for _, name := range names {
-		s.host(t, name, "", "")
+		s.startHost(t, name, "", "")
 	}
-	endpoint, balancer := s.haproxy(t, program, names)
+	endpoint, balancer := s.startHAProxy(t, program, names)
 	var projects []*functions.Client
 	for i := range 20 {
-		target := s.deploy(t, fmt.Sprint("project-", i), callsLedger, functions.Settings{}).Target
+		target := s.deployProject(t, fmt.Sprint("project-", i), callsLedger, functions.Settings{}).Target
 		projects = append(projects, &functions.Client{Endpoint: endpoint, Target: target, Once: true})
 	}
 	// reading makes calls that read, and returns the hosts that have answered.
@@ -56,41 +56,41 @@ func TestHAProxy(t *testing.T) {
 		return hosts
 	}
 
-	homes := map[string]bool{}
+	usedHosts := map[string]bool{}
 	for i, c := range projects {
 		hosts := reading(c)
 		if len(hosts) != 1 {
 			t.Fatalf("the calls of project %d went to %v", i, hosts)
 		}
-		homes[hosts[0]] = true
+		usedHosts[hosts[0]] = true
 	}
 	sessions := map[string]bool{}
-	s.await(t, "all hosts give sessions", func() bool { // in the order of the hash ring, where a host can follow itself
+	s.waitFor(t, "all hosts give sessions", func() bool { // in the order of the hash ring, where a host can follow itself
 		if body := bodyOf(endpoint + "/v1/runtime"); strings.Contains(body, "session") {
 			sessions[body] = true
 		}
 		return len(sessions) >= len(names)
 	})
-	t.Logf("the calls of %d projects go to %d hosts, and %d hosts give sessions", len(projects), len(homes), len(sessions))
-	if len(homes) == 1 {
+	t.Logf("the calls of %d projects go to %d hosts, and %d hosts give sessions", len(projects), len(usedHosts), len(sessions))
+	if len(usedHosts) == 1 {
 		t.Error("the hosts do not share the load")
 	}
 
 	c := projects[0]
-	s.await(t, "calls go in frames", func() bool { return strings.Contains(s.ask(reading(c)[0], "/metrics"), `method="frame"`) })
+	s.waitFor(t, "calls go in frames", func() bool { return strings.Contains(s.getAdmin(reading(c)[0], "/metrics"), `method="frame"`) })
 	home := reading(c)[0]
-	var told tally
-	end := told.load(t, c, "caller")
+	var calls callRecorder
+	end := calls.startCallers(t, c, "caller")
 	defer end()
-	s.awaitCalls(t, &told)
-	s.retire(t, home)
-	s.awaitCalls(t, &told)
+	s.awaitCalls(t, &calls)
+	s.drainHost(t, home)
+	s.awaitCalls(t, &calls)
 	end()
-	told.unnoticed(t, c)
+	calls.checkUndisturbed(t, c)
 
 	// With a full database no host is ready. Then calls go to each host in turn, and no read fails on the way there.
 	s.server.Full(t, true, "claviger_functions.page", "claviger_functions.head")
-	s.await(t, "no host is ready", func() bool {
+	s.waitFor(t, "no host is ready", func() bool {
 		reading(c)
 		return strings.Contains(balancer.Tail(), "backend 'ready' has no server available")
 	})
@@ -103,8 +103,8 @@ func TestHAProxy(t *testing.T) {
 	}
 }
 
-// haproxy starts the load balancer for the hosts, and returns its URL and its process.
-func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) (string, *processtest.Process) {
+// startHAProxy starts the load balancer for the hosts, and returns its URL and its process.
+func (s *daemonSite) startHAProxy(t *testing.T, program string, hosts []string) (string, *processtest.Process) {
 	t.Helper()
 	at := harness.Address(t)
 	changes := []string{"bind :7400", "bind " + at}
@@ -118,13 +118,13 @@ func (s *daemonSite) haproxy(t *testing.T, program string, hosts []string) (stri
 	}
 	s.WriteFile("haproxy.cfg", config)
 	p := harness.Start(t, "HAProxy", exec.Command(program, "-db", "-f", filepath.Join(s.Dir, "haproxy.cfg")))
-	s.await(t, "HAProxy answers", func() bool { return strings.Contains(bodyOf("http://"+at+"/v1/runtime"), "session") })
+	s.waitFor(t, "HAProxy answers", func() bool { return strings.Contains(bodyOf("http://"+at+"/v1/runtime"), "session") })
 	return "http://" + at, p
 }
 
 // answeredCalls returns the line of a host's metrics that counts answered calls.
 func (s *daemonSite) answeredCalls(host string) string {
-	for line := range strings.Lines(s.ask(host, "/metrics")) {
+	for line := range strings.Lines(s.getAdmin(host, "/metrics")) {
 		if strings.HasPrefix(line, `claviger_fn_calls_total{outcome="answered"}`) {
 			return line
 		}

@@ -20,11 +20,11 @@ func TestHostMovesWithOneCommand(t *testing.T) {
 	testtier.Long(t)
 	t.Run("under calls", func(t *testing.T) {
 		t.Parallel()
-		movesUnderCalls(t)
+		testMigrationUnderLoad(t)
 	})
 	t.Run("killed in the middle", func(t *testing.T) {
 		t.Parallel()
-		killedWhileItMoves(t)
+		testKillDuringMigration(t)
 	})
 }
 
@@ -43,15 +43,15 @@ func (s *daemonSite) withPassword(t *testing.T) (database, password string) {
 	return u.String(), password
 }
 
-// moveFails runs 'store move' for the host fn-0, and expects exit code 1 and a text in the output.
-func (s *daemonSite) moveFails(t *testing.T, want string, args ...string) (said string) {
+// wantMoveFailure runs 'store move' for the host fn-0, and expects exit code 1 and a text in the output.
+func (s *daemonSite) wantMoveFailure(t *testing.T, want string, args ...string) (output string) {
 	t.Helper()
 	r := s.Run(append([]string{"claviger", "store", "move", "data/fn-0"}, args...)...)
-	said = r.Stdout + r.Stderr
-	if r.Code != 1 || !strings.Contains(said, want) {
-		t.Errorf("exit code %d, want 1 and %q:\n%s", r.Code, want, said)
+	output = r.Stdout + r.Stderr
+	if r.Code != 1 || !strings.Contains(output, want) {
+		t.Errorf("exit code %d, want 1 and %q:\n%s", r.Code, want, output)
 	}
-	return said
+	return output
 }
 
 // filesOf lists files of the host fn-0.
@@ -60,42 +60,42 @@ func (s *daemonSite) filesOf(pattern string) []string {
 	return names
 }
 
-// movesUnderCalls checks that failed attempts leave the files unchanged, that callers do not notice the migration, and that the database
+// testMigrationUnderLoad checks that failed attempts leave the files unchanged, that callers do not notice the migration, and that the database
 // password is never printed.
-func movesUnderCalls(t *testing.T) {
+func testMigrationUnderLoad(t *testing.T) {
 	s := startDaemonSite(t)
 	database, password := s.withPassword(t)
 	s.store = ""
-	s.underPolicy("1")
+	s.bindToPolicy("1")
 	s.image = "1"
-	s.host(t, "fn-0", "", "")
+	s.startHost(t, "fn-0", "", "")
 	first := s.daemon["fn-0"]
-	var told [2]tally
+	var calls [2]callRecorder
 	var clients [2]*functions.Client
 	var ends [2]func()
-	for i := range told {
-		clients[i] = s.deploy(t, fmt.Sprint("busy-", i), callsLedger, functions.Settings{})
-		ends[i] = told[i].load(t, clients[i], "caller")
+	for i := range calls {
+		clients[i] = s.deployProject(t, fmt.Sprint("busy-", i), callsLedger, functions.Settings{})
+		ends[i] = calls[i].startCallers(t, clients[i], "caller")
 		defer ends[i]()
 	}
-	idle := s.deploy(t, "idle", callsLedger, functions.Settings{})
+	idle := s.deployProject(t, "idle", callsLedger, functions.Settings{})
 	if _, err := idle.Call(t.Context(), "tick", []byte("[]")); err != nil {
 		t.Fatal(err)
 	}
-	s.awaitCalls(t, &told[0])
+	s.awaitCalls(t, &calls[0])
 
-	said := s.moveFails(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
-	said += s.moveFails(t, "name its URL")
+	output := s.wantMoveFailure(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
+	output += s.wantMoveFailure(t, "name its URL")
 	note := filepath.Join(s.Dir, "data/fn-0/store.url.json")
 	if err := os.Mkdir(note, 0o700); err != nil { // the host can connect to the database, but cannot save its URL
 		t.Fatal(err)
 	}
-	said += s.moveFails(t, "again with the same database", database)
+	output += s.wantMoveFailure(t, "again with the same database", database)
 	if err := os.RemoveAll(note); err != nil {
 		t.Fatal(err)
 	}
 	s.server.Exec(t, "create database "+postgrestest.Database+"2 owner "+postgrestest.Role)
-	said += s.moveFails(t, "have used another database", strings.Replace(database, "?", "2?", 1))
+	output += s.wantMoveFailure(t, "have used another database", strings.Replace(database, "?", "2?", 1))
 	if len(s.filesOf("store.url.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
 		t.Fatalf("a refused command has changed the files: %q", s.filesOf("*"))
 	}
@@ -110,47 +110,47 @@ func movesUnderCalls(t *testing.T) {
 	if left := s.filesOf("project-*.a"); len(left) > 0 || !first.Lives() {
 		t.Fatalf("left in files: %q; the process lives: %v", left, first.Lives())
 	}
-	s.awaitCalls(t, &told[0])
-	said += string(out) + s.Claviger("store", "move", "data/fn-0", database)
-	said += s.moveFails(t, "already has a database", database+"&pool_max_conns=5")
+	s.awaitCalls(t, &calls[0])
+	output += string(out) + s.Claviger("store", "move", "data/fn-0", database)
+	output += s.wantMoveFailure(t, "already has a database", database+"&pool_max_conns=5")
 
 	s.store = database
-	s.host(t, "fn-1", "", "")
-	s.awaitCalls(t, &told[1])
-	for i := range told {
+	s.startHost(t, "fn-1", "", "")
+	s.awaitCalls(t, &calls[1])
+	for i := range calls {
 		ends[i]()
 	}
-	for i := range told {
-		told[i].unnoticed(t, clients[i])
+	for i := range calls {
+		calls[i].checkUndisturbed(t, clients[i])
 	}
-	said += first.Output()
-	said += s.ask("fn-0", "/status") + s.ask("fn-0", "/metrics")
-	if strings.Contains(said, password) {
+	output += first.Output()
+	output += s.getAdmin("fn-0", "/status") + s.getAdmin("fn-0", "/metrics")
+	if strings.Contains(output, password) {
 		t.Error("the password is in the log, the status or what the command says")
 	}
 
 	// After a restart the host must use the database, although its configuration does not name one.
 	first.Kill()
 	s.store = ""
-	s.host(t, "fn-0", "", "")
-	s.set("fn-1", "")
+	s.startHost(t, "fn-0", "", "")
+	s.setHost("fn-1", "")
 	s.awaitResult(t, idle, "ticks", "1")
 }
 
 // slowLedger adds a function that never returns, and so blocks the migration of its project.
 const slowLedger = callsLedger + `export async function spin() { for (;;) {} }`
 
-// killedWhileItMoves kills the host when all projects but one have migrated. Repeating the command must finish the migration without loss.
-func killedWhileItMoves(t *testing.T) {
+// testKillDuringMigration kills the host when all projects but one have migrated. Repeating the command must finish the migration without loss.
+func testKillDuringMigration(t *testing.T) {
 	s := startDaemonSite(t)
 	database := s.store
 	s.store = ""
 	const limits = "limits: {call_seconds: 300}\n"
-	s.host(t, "fn-0", "", limits)
+	s.startHost(t, "fn-0", "", limits)
 	var clients []*functions.Client
 	last := 0 // projects move in the order of their ids
 	for i := range 5 {
-		c := s.deploy(t, fmt.Sprint("p", i), slowLedger, functions.Settings{Limits: functions.Limits{Time: 2 * harness.Timeout}})
+		c := s.deployProject(t, fmt.Sprint("p", i), slowLedger, functions.Settings{Limits: functions.Limits{Time: 2 * harness.Timeout}})
 		if _, err := c.Call(t.Context(), "tick", []byte("[]")); err != nil {
 			t.Fatal(err)
 		}
@@ -160,20 +160,20 @@ func killedWhileItMoves(t *testing.T) {
 		}
 	}
 	busy := clients[(last+1)%len(clients)]
-	var told tally
-	end := told.load(t, busy, "caller")
+	var calls callRecorder
+	end := calls.startCallers(t, busy, "caller")
 	defer end()
 	spun := make(chan error, 1)
 	go func() {
 		_, err := clients[last].Call(t.Context(), "spin", []byte("[]"))
 		spun <- err
 	}()
-	s.await(t, "the long call runs", func() bool { return strings.Contains(s.ask("fn-0", "/status"), `"function":"spin"`) })
+	s.waitFor(t, "the long call runs", func() bool { return strings.Contains(s.getAdmin("fn-0", "/status"), `"function":"spin"`) })
 
 	command := s.StartDaemon("the host now uses the database", "claviger", "store", "move", "data/fn-0", database, "--without-policy")
-	s.await(t, "all other projects have moved", func() bool { return len(s.filesOf("project-*.a")) == 1 })
-	s.awaitCalls(t, &told)
-	s.set("fn-0", "")
+	s.waitFor(t, "all other projects have moved", func() bool { return len(s.filesOf("project-*.a")) == 1 })
+	s.awaitCalls(t, &calls)
+	s.setHost("fn-0", "")
 	s.daemon["fn-0"].Kill()
 	end()
 	<-spun
@@ -181,24 +181,24 @@ func killedWhileItMoves(t *testing.T) {
 	if command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
 		t.Errorf("'store move' ended with %v, want exit code 1 and the advice to repeat it:\n%s", command.Cmd.ProcessState, command.Tail())
 	}
-	s.moveFails(t, "Start the function host")
+	s.wantMoveFailure(t, "Start the function host")
 
 	// A corrupt store cannot be migrated, and the command must name its project.
 	broken := strings.Repeat("ab", 32)
 	s.WriteFile("data/fn-0/project-"+broken+".a", "no store")
-	s.host(t, "fn-0", "", limits)
-	s.moveFails(t, broken)
+	s.startHost(t, "fn-0", "", limits)
+	s.wantMoveFailure(t, broken)
 	if err := os.Remove(filepath.Join(s.Dir, "data/fn-0/project-"+broken+".a")); err != nil {
 		t.Fatal(err)
 	}
 	s.Claviger("store", "move", "data/fn-0")
 
 	s.daemon["fn-0"].Kill()
-	s.set("fn-0", "")
+	s.setHost("fn-0", "")
 	s.store = database
-	s.host(t, "fn-1", "", limits)
+	s.startHost(t, "fn-1", "", limits)
 	for _, c := range clients {
 		s.awaitResult(t, c, "ticks", "1")
 	}
-	told.check(t, busy)
+	calls.checkOutcomes(t, busy)
 }

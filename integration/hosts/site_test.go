@@ -75,9 +75,9 @@ func newSiteWithFiles(t testing.TB, w *testcluster.Cluster) *daemonSite {
 	return s
 }
 
-// host starts a function host, and adds it to the balancer. program names an earlier release's executable, or is empty for the current one.
+// startHost starts a function host, and adds it to the balancer. program names an earlier release's executable, or is empty for the current one.
 // more is appended to the configuration.
-func (s *daemonSite) host(t testing.TB, name, program, more string) {
+func (s *daemonSite) startHost(t testing.TB, name, program, more string) {
 	t.Helper()
 	if s.admin[name] == "" {
 		s.api[name], s.admin[name] = harness.Address(t), harness.Address(t)
@@ -96,7 +96,7 @@ sim: {world: world.json, machine: %s, clock: clock, image: %q}
 %s`, s.api[name], s.admin[name], name, s.runtime, name, s.image, more))
 	p := s.StartDaemon("msg=ready", cmp.Or(program, "claviger-fn-sim"), file)
 	if program != "" { // earlier releases write that line a moment before they serve
-		s.await(t, name+" serves", func() bool {
+		s.waitFor(t, name+" serves", func() bool {
 			return strings.Contains(bodyOf("http://"+s.api[name]+"/v1/runtime"), "session")
 		})
 	}
@@ -104,11 +104,11 @@ sim: {world: world.json, machine: %s, clock: clock, image: %q}
 	s.mu.Lock()
 	s.pids[name] = p.Cmd.Process.Pid
 	s.mu.Unlock()
-	s.set(name, "http://"+s.api[name])
+	s.setHost(name, "http://"+s.api[name])
 }
 
-// client returns a client that calls a project through the balancer, and expects it to run this code.
-func (s *daemonSite) client(t testing.TB, project, code string) *functions.Client {
+// newClient returns a client that calls a project through the balancer, and expects it to run this code.
+func (s *daemonSite) newClient(t testing.TB, project, code string) *functions.Client {
 	t.Helper()
 	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
 	if err != nil {
@@ -137,18 +137,18 @@ func (s *daemonSite) client(t testing.TB, project, code string) *functions.Clien
 	}
 }
 
-// deploy deploys a project and returns a client of it.
-func (s *daemonSite) deploy(t testing.TB, project, code string, settings functions.Settings) *functions.Client {
+// deployProject deploys a project and returns a client of it.
+func (s *daemonSite) deployProject(t testing.TB, project, code string, settings functions.Settings) *functions.Client {
 	t.Helper()
-	c := s.client(t, project, code)
+	c := s.newClient(t, project, code)
 	if _, err := c.DeployWith(t.Context(), s.owner, project, []byte(code), 1, settings); err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
-// ask reads from the admin listener of a host.
-func (s *daemonSite) ask(host, path string) string {
+// getAdmin reads from the admin listener of a host.
+func (s *daemonSite) getAdmin(host, path string) string {
 	return bodyOf("http://" + s.admin[host] + path)
 }
 
@@ -163,10 +163,10 @@ func bodyOf(url string) string {
 	return strings.TrimSpace(string(raw))
 }
 
-// missing returns a host's response to /readyz, and the dependency that its metric claviger_missing reports.
-func (s *daemonSite) missing(host string) (ready, alert string) {
-	ready = s.ask(host, "/readyz")
-	for line := range strings.Lines(s.ask(host, "/metrics")) {
+// queryMissing returns a host's response to /readyz, and the dependency that its metric claviger_missing reports.
+func (s *daemonSite) queryMissing(host string) (ready, alert string) {
+	ready = s.getAdmin(host, "/readyz")
+	for line := range strings.Lines(s.getAdmin(host, "/metrics")) {
 		if part, ok := strings.CutPrefix(strings.TrimSpace(line), "claviger_missing{part="); ok && strings.HasSuffix(part, " 1") {
 			alert = strings.Trim(strings.TrimSuffix(part, "} 1"), `"`)
 		}
@@ -174,8 +174,8 @@ func (s *daemonSite) missing(host string) (ready, alert string) {
 	return ready, alert
 }
 
-// await waits until a condition holds.
-func (s *daemonSite) await(t testing.TB, what string, done func() bool) {
+// waitFor waits until a condition holds.
+func (s *daemonSite) waitFor(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(harness.Timeout); !done(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(limit) {
@@ -188,49 +188,49 @@ func (s *daemonSite) await(t testing.TB, what string, done func() bool) {
 func (s *daemonSite) awaitReady(t *testing.T) {
 	t.Helper()
 	for name := range s.admin {
-		s.await(t, name+" is ready", func() bool { return s.ask(name, "/readyz") == "ready" })
+		s.waitFor(t, name+" is ready", func() bool { return s.getAdmin(name, "/readyz") == "ready" })
 	}
 }
 
-// badDay collects what callers and operators see during an outage.
-type badDay struct {
-	told          tally
+// outageReport collects what callers and operators see during an outage.
+type outageReport struct {
+	calls         callRecorder
 	ready, alerts map[string]bool // responses of /readyz, and parts in claviger_missing
 	log, before   map[string]bool // warnings logged during and before the outage
 }
 
-// day keeps callers writing while during injects and removes a fault, and until all hosts have recovered. It then checks that each call's
+// runOutage keeps callers writing while during injects and removes a fault, and until all hosts have recovered. It then checks that each call's
 // effect matches the outcome that its caller saw.
-func (s *daemonSite) day(t *testing.T, name string, during func(*badDay)) *badDay {
+func (s *daemonSite) runOutage(t *testing.T, name string, during func(*outageReport)) *outageReport {
 	t.Helper()
 	project := strings.ReplaceAll(strings.ToLower(name), " ", "-")
-	c := s.deploy(t, project, callsLedger, functions.Settings{})
-	d := s.newDay()
+	c := s.deployProject(t, project, callsLedger, functions.Settings{})
+	d := s.newOutageReport()
 	ctx, end := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
 	defer calling.Wait()
 	defer end()
 	for i := range 4 {
 		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
-		calling.Go(func() { d.told.call(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
+		calling.Go(func() { d.calls.keepCalling(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
 	}
-	s.await(t, "the first calls", func() bool { return d.told.answered() >= 4 })
+	s.waitFor(t, "the first calls", func() bool { return d.calls.countAnswered() >= 4 })
 	during(d)
 	s.awaitReady(t)
-	was := d.told.answered()
-	s.await(t, "calls after "+name, func() bool { return d.told.answered() >= was+8 })
+	was := d.calls.countAnswered()
+	s.waitFor(t, "calls after "+name, func() bool { return d.calls.countAnswered() >= was+8 })
 	end()
 	calling.Wait()
-	d.told.check(t, c)
-	d.look(s)
+	d.calls.checkOutcomes(t, c)
+	d.observeHosts(s)
 	t.Logf("%s: %d calls, %d failures, the longest wait %v; violations: %d\n  callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", name,
-		d.told.done, d.told.failed, d.told.longest.Round(time.Millisecond), d.told.violations, d.told.reasons(),
-		list(d.ready), list(d.alerts), list(d.log))
+		d.calls.done, d.calls.failed, d.calls.longest.Round(time.Millisecond), d.calls.violations, d.calls.formatErrors(),
+		formatSet(d.ready), formatSet(d.alerts), formatSet(d.log))
 	return d
 }
 
-// warnings returns the warnings and errors among the hosts' recent log lines.
-func (s *daemonSite) warnings() map[string]bool {
+// loggedWarnings returns the warnings and errors among the hosts' recent log lines.
+func (s *daemonSite) loggedWarnings() map[string]bool {
 	lines := map[string]bool{}
 	for _, p := range s.daemon {
 		for line := range strings.Lines(p.Tail()) {
@@ -242,27 +242,27 @@ func (s *daemonSite) warnings() map[string]bool {
 	return lines
 }
 
-func (s *daemonSite) newDay() *badDay {
-	return &badDay{ready: map[string]bool{}, alerts: map[string]bool{}, log: map[string]bool{}, before: s.warnings()}
+func (s *daemonSite) newOutageReport() *outageReport {
+	return &outageReport{ready: map[string]bool{}, alerts: map[string]bool{}, log: map[string]bool{}, before: s.loggedWarnings()}
 }
 
-// look records the hosts' current readiness, missing dependencies and new warnings.
-func (d *badDay) look(s *daemonSite) {
+// observeHosts records the hosts' current readiness, missing dependencies and new warnings.
+func (d *outageReport) observeHosts(s *daemonSite) {
 	for name := range s.admin {
-		ready, alert := s.missing(name)
-		d.ready[plainly(ready)] = true
+		ready, alert := s.queryMissing(name)
+		d.ready[normalizeMessage(ready)] = true
 		if alert != "" {
 			d.alerts[alert] = true
 		}
 	}
-	for line := range s.warnings() {
+	for line := range s.loggedWarnings() {
 		if !d.before[line] {
-			d.log[plainly(line)] = true
+			d.log[normalizeMessage(line)] = true
 		}
 	}
 }
 
-func list(set map[string]bool) string {
+func formatSet(set map[string]bool) string {
 	return strings.Join(slices.Sorted(maps.Keys(set)), "\n    ")
 }
 
@@ -271,14 +271,14 @@ var (
 	counted  = regexp.MustCompile(`version \d+`)
 )
 
-// plainly removes times, ids, addresses and versions from a message, so that similar messages can be grouped.
-func plainly(text string) string {
+// normalizeMessage removes times, ids, addresses and versions from a message, so that similar messages can be grouped.
+func normalizeMessage(text string) string {
 	text = counted.ReplaceAllString(changing.ReplaceAllString(strings.TrimSpace(text), "…"), "version …")
 	return text[:min(len(text), 500)]
 }
 
-// reason returns the message of a host's error, or otherwise that of the innermost error.
-func reason(err error) string {
+// errorMessage returns the message of a host's error, or otherwise that of the innermost error.
+func errorMessage(err error) string {
 	if refused, ok := errors.AsType[*functions.CallError](err); ok {
 		return refused.Error()
 	}

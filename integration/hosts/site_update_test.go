@@ -28,11 +28,11 @@ func TestSiteUpdate(t *testing.T) {
 	testtier.Long(t)
 	t.Run("two builds on one database", func(t *testing.T) {
 		t.Parallel()
-		buildsSideBySide(t, "")
+		testRollingHostUpdate(t, "")
 	})
 	t.Run("files of an earlier release", func(t *testing.T) {
 		t.Parallel()
-		filesOfTheRelease(t)
+		testUpdateFromFiles(t)
 	})
 }
 
@@ -41,13 +41,13 @@ func TestSiteUpdateFromTheRelease(t *testing.T) {
 	testtier.Long(t)
 	programs := repo.BuildRelease(t, lastRelease, "claviger-fn-sim", "clavigerd-sim")
 	old := programs[0]
-	t.Run("nodes", func(t *testing.T) { nodesOfTheRelease(t, programs[1]) })
-	t.Run("side by side on one database", func(t *testing.T) { buildsSideBySide(t, old) })
-	t.Run("backups meanwhile", func(t *testing.T) { backupsOfAnUpdate(t, old) })
+	t.Run("nodes", func(t *testing.T) { testNodeUpdate(t, programs[1]) })
+	t.Run("side by side on one database", func(t *testing.T) { testRollingHostUpdate(t, old) })
+	t.Run("backups meanwhile", func(t *testing.T) { testBackupsDuringUpdate(t, old) })
 }
 
-// underPolicy creates a policy that allows the images, and binds all later hosts to it. The returned function replaces the allowed images.
-func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)) {
+// bindToPolicy creates a policy that allows the images, and binds all later hosts to it. The returned function replaces the allowed images.
+func (s *daemonSite) bindToPolicy(images ...string) (allow func(images ...string)) {
 	alice := governtest.New(1)
 	s.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
 	allow = func(images ...string) {
@@ -61,13 +61,13 @@ func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)
 	return allow
 }
 
-// load starts four callers that write to a project until end is called.
-func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()) {
+// startCallers starts four callers that write to a project until end is called.
+func (a *callRecorder) startCallers(t *testing.T, c *functions.Client, name string) (end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
 	for i := range 4 {
 		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
-		calling.Go(func() { a.call(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
+		calling.Go(func() { a.keepCalling(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
 	}
 	return func() {
 		cancel()
@@ -75,68 +75,68 @@ func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()
 	}
 }
 
-// stalled is how long hosts wait for each other, and for running calls at shutdown. If a busy machine delays a call for longer, that call
+// stallLimit is how long hosts wait for each other, and for running calls at shutdown. If a busy machine delays a call for longer, that call
 // may fail.
-const stalled = 3 * time.Second
+const stallLimit = 3 * time.Second
 
-// unnoticed checks the recorded outcomes, and that no call has failed. It tolerates failures if any call took stallLimit or longer.
-func (a *tally) unnoticed(t *testing.T, c *functions.Client) {
+// checkUndisturbed checks the recorded outcomes, and that no call has failed. It tolerates failures if any call took stallLimit or longer.
+func (a *callRecorder) checkUndisturbed(t *testing.T, c *functions.Client) {
 	t.Helper()
-	a.check(t, c)
-	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.reasons())
-	if a.failed > 0 && a.longest < stalled {
+	a.checkOutcomes(t, c)
+	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.formatErrors())
+	if a.failed > 0 && a.longest < stallLimit {
 		t.Error("calls failed during the update, want none")
 	}
 }
 
 // awaitCalls waits for 20 more successful calls.
-func (s *daemonSite) awaitCalls(t *testing.T, told *tally) {
+func (s *daemonSite) awaitCalls(t *testing.T, calls *callRecorder) {
 	t.Helper()
-	was := told.answered()
-	s.await(t, "more calls", func() bool { return told.answered() >= was+20 })
+	was := calls.countAnswered()
+	s.waitFor(t, "more calls", func() bool { return calls.countAnswered() >= was+20 })
 }
 
 // awaitResult calls a function until it returns what is wanted.
 func (s *daemonSite) awaitResult(t *testing.T, c *functions.Client, function, want string) {
 	t.Helper()
-	s.await(t, function+" returns "+want, func() bool {
+	s.waitFor(t, function+" returns "+want, func() bool {
 		r, err := c.Call(t.Context(), function, []byte("[]"))
 		return err == nil && string(r.Value) == want
 	})
 }
 
-// retire stops a host gracefully. The balancer keeps sending it requests until it reports that it is not ready.
-func (s *daemonSite) retire(t *testing.T, name string) {
+// drainHost stops a host gracefully. The balancer keeps sending it requests until it reports that it is not ready.
+func (s *daemonSite) drainHost(t *testing.T, name string) {
 	t.Helper()
 	p := s.daemon[name]
 	if err := p.Cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	s.await(t, name+" is not ready", func() bool { return s.ask(name, "/readyz") != "ready" })
-	s.set(name, "")
+	s.waitFor(t, name+" is not ready", func() bool { return s.getAdmin(name, "/readyz") != "ready" })
+	s.setHost(name, "")
 	<-p.Done()
 	if p.Cmd.ProcessState.ExitCode() != 0 {
 		t.Errorf("%s ended with %v", name, p.Cmd.ProcessState)
 	}
 }
 
-// buildsSideBySide updates two hosts one at a time to a build with other measurements, with one downgrade on the way. Callers must notice
+// testRollingHostUpdate updates two hosts one at a time to a build with other measurements, with one downgrade on the way. Callers must notice
 // nothing, because the policy gives both builds the same keys. oldProgram names the old build's executable, or is empty for the current
 // one.
-func buildsSideBySide(t *testing.T, oldProgram string) {
+func testRollingHostUpdate(t *testing.T, oldProgram string) {
 	const old, next = "1", "2"
 	program := map[string]string{old: oldProgram}
 	s := startDaemonSite(t)
 	if s.HostPolicyEntry(old) == s.HostPolicyEntry(next) {
 		t.Fatal("both builds have the same measurements")
 	}
-	allow := s.underPolicy(old)
+	allow := s.bindToPolicy(old)
 	s.image = old
-	s.host(t, "fn-0", oldProgram, "")
-	s.host(t, "fn-1", oldProgram, "")
-	c := s.deploy(t, "update", callsLedger, functions.Settings{})
-	var told tally
-	end := told.load(t, c, "caller")
+	s.startHost(t, "fn-0", oldProgram, "")
+	s.startHost(t, "fn-1", oldProgram, "")
+	c := s.deployProject(t, "update", callsLedger, functions.Settings{})
+	var calls callRecorder
+	end := calls.startCallers(t, c, "caller")
 	defer end()
 	allow(old, next)
 	steps := []struct{ host, image string }{{"fn-0", next}, {"fn-0", old}, {"fn-1", next}, {"fn-0", next}}
@@ -145,13 +145,13 @@ func buildsSideBySide(t *testing.T, oldProgram string) {
 		if _, err := c.Start(t.Context(), "tick", []byte("[]")); err != nil {
 			t.Errorf("step %d: %v", n, err)
 		}
-		s.retire(t, step.host)
+		s.drainHost(t, step.host)
 		s.image = step.image
-		s.host(t, step.host, program[step.image], "")
-		s.awaitCalls(t, &told)
+		s.startHost(t, step.host, program[step.image], "")
+		s.awaitCalls(t, &calls)
 		// Whichever build handles a deployment, both hosts must run the new code.
 		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
-		other := s.client(t, "other", code)
+		other := s.newClient(t, "other", code)
 		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
 			t.Fatalf("step %d: deploying: %v", n, err)
 		}
@@ -160,9 +160,9 @@ func buildsSideBySide(t *testing.T, oldProgram string) {
 		}
 	}
 	allow(next)
-	s.awaitCalls(t, &told)
+	s.awaitCalls(t, &calls)
 	end()
-	told.unnoticed(t, c)
+	calls.checkUndisturbed(t, c)
 	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
 }
 
@@ -172,8 +172,8 @@ const (
 	lastRelease  = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
 )
 
-// nodesOfTheRelease replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
-func nodesOfTheRelease(t *testing.T, oldNode string) {
+// testNodeUpdate replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
+func testNodeUpdate(t *testing.T, oldNode string) {
 	w := testcluster.New(t)
 	w.Nodes["a"] = w.StartDaemon("msg=ready", oldNode, "--genesis", "a.yaml")
 	for _, slot := range []string{"b", "c"} {
@@ -182,8 +182,8 @@ func nodesOfTheRelease(t *testing.T, oldNode string) {
 	w.AwaitVoters(3)
 	s := &daemonSite{Cluster: w, balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}},
 		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*processtest.Process{}, owner: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
-	s.host(t, "fn-0", "", "")
-	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
+	s.startHost(t, "fn-0", "", "")
+	c := s.deployProject(t, "ledger", callsLedger, functions.Settings{})
 	level := func() uint64 {
 		var status struct {
 			Level uint64 `json:"level"`
@@ -194,8 +194,8 @@ func nodesOfTheRelease(t *testing.T, oldNode string) {
 		return status.Level
 	}
 	before := level()
-	var told tally
-	end := told.load(t, c, "caller")
+	var calls callRecorder
+	end := calls.startCallers(t, c, "caller")
 	stopAsking := w.KeepDerivingKey(w.DeriveKey("laptop"))
 	defer end()
 	for _, slot := range []string{"b", "a", "c"} {
@@ -205,88 +205,88 @@ func nodesOfTheRelease(t *testing.T, oldNode string) {
 		w.StopNode(slot)
 		w.StartNode(slot)
 		w.AwaitVoters(3)
-		s.awaitCalls(t, &told)
+		s.awaitCalls(t, &calls)
 	}
-	s.await(t, "the feature level of this tree", func() bool { return level() == state.KnownLevel() })
-	s.awaitCalls(t, &told)
+	s.waitFor(t, "the feature level of this tree", func() bool { return level() == state.KnownLevel() })
+	s.awaitCalls(t, &calls)
 	end()
-	told.check(t, c)
-	t.Logf("level %d to %d: %d keys, %d calls, %d failures; violations: %d", before, level(), stopAsking(), told.done, told.failed, told.violations)
+	calls.checkOutcomes(t, c)
+	t.Logf("level %d to %d: %d keys, %d calls, %d failures; violations: %d", before, level(), stopAsking(), calls.done, calls.failed, calls.violations)
 }
 
-// filesOfTheRelease replaces an earlier release's host, which uses files, with a current one that has a database. The new host migrates the
+// testUpdateFromFiles replaces an earlier release's host, which uses files, with a current one that has a database. The new host migrates the
 // projects while it serves. A second host must then serve them too, and the earlier release must refuse a copy of the old files.
-func filesOfTheRelease(t *testing.T) {
+func testUpdateFromFiles(t *testing.T) {
 	old := repo.BuildRelease(t, filesRelease, "claviger-fn-sim")[0]
 	s := startDaemonSite(t)
-	s.underPolicy("1", "2")
+	s.bindToPolicy("1", "2")
 	database := s.store
 	s.store, s.image = "", "1"
-	s.host(t, "fn-0", old, "")
-	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
-	idle := s.deploy(t, "idle", callsLedger, functions.Settings{}) // gets no calls during the migration
+	s.startHost(t, "fn-0", old, "")
+	c := s.deployProject(t, "busy", callsLedger, functions.Settings{})
+	idle := s.deployProject(t, "idle", callsLedger, functions.Settings{}) // gets no calls during the migration
 	accepted, err := idle.Start(t.Context(), "tick", []byte("[]"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.awaitResult(t, idle, "ticks", "1")
-	var told tally
-	end := told.load(t, c, "before")
+	var calls callRecorder
+	end := calls.startCallers(t, c, "before")
 	defer end()
-	s.awaitCalls(t, &told)
+	s.awaitCalls(t, &calls)
 	end() // calls would fail while the only host restarts
-	s.retire(t, "fn-0")
+	s.drainHost(t, "fn-0")
 	data := filepath.Join(s.Dir, "data")
 	if err := os.CopyFS(filepath.Join(data, "copy"), os.DirFS(filepath.Join(data, "fn-0"))); err != nil {
 		t.Fatal(err)
 	}
 
 	s.store, s.image = database, "2"
-	s.host(t, "fn-0", "", "")
-	end = told.load(t, c, "after")
+	s.startHost(t, "fn-0", "", "")
+	end = calls.startCallers(t, c, "after")
 	defer end()
 	files := func(pattern string) int {
 		found, _ := filepath.Glob(filepath.Join(data, "fn-0", pattern)) // fails for bad patterns only
 		return len(found)
 	}
-	s.await(t, "both projects are in the database", func() bool { return files("project-*.a") == 0 && files("moved-*.a") == 2 })
-	s.host(t, "fn-1", "", "")
-	s.awaitCalls(t, &told)
+	s.waitFor(t, "both projects are in the database", func() bool { return files("project-*.a") == 0 && files("moved-*.a") == 2 })
+	s.startHost(t, "fn-1", "", "")
+	s.awaitCalls(t, &calls)
 	end()
-	s.set("fn-0", "") // the host that never had the files answers for everything
-	told.unnoticed(t, c)
+	s.setHost("fn-0", "") // the host that never had the files answers for everything
+	calls.checkUndisturbed(t, c)
 	s.awaitResult(t, idle, "ticks", "1")
 	if _, err := idle.Result(t.Context(), accepted); err != nil {
 		t.Errorf("the result of a call that the release has accepted: %v", err)
 	}
 
 	s.store, s.image = "", "1"
-	s.host(t, "copy", old, "")
-	stranger := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
-	if _, err := stranger.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
+	s.startHost(t, "copy", old, "")
+	freshClient := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
+	if _, err := freshClient.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
 		t.Errorf("call the earlier release on the files from before the migration: got %v, want ErrStorage", err)
 	}
 }
 
-// backupsOfAnUpdate backs up a host with files during an update: under load, at rest, and while the old build shuts down. A backup must be
+// testBackupsDuringUpdate backs up a host with files during an update: under load, at rest, and while the old build shuts down. A backup must be
 // complete or leave no file. After the old build is revoked, the new build must serve from a backup on another machine.
-func backupsOfAnUpdate(t *testing.T, oldProgram string) {
+func testBackupsDuringUpdate(t *testing.T, oldProgram string) {
 	s := startDaemonSite(t)
-	allow := s.underPolicy("1")
+	allow := s.bindToPolicy("1")
 	s.store, s.image = "", "1"
-	s.host(t, "fn-0", oldProgram, "")
-	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
-	var told tally
-	end := told.load(t, c, "caller")
+	s.startHost(t, "fn-0", oldProgram, "")
+	c := s.deployProject(t, "ledger", callsLedger, functions.Settings{})
+	var calls callRecorder
+	end := calls.startCallers(t, c, "caller")
 	defer end()
-	s.awaitCalls(t, &told)
+	s.awaitCalls(t, &calls)
 	allow("1", "2")
 	s.Claviger("backup", "create", "data/fn-0", "load.backup")
 	end()
 	s.Claviger("backup", "create", "data/fn-0", "last.backup")
 	racing := make(chan testcluster.Result)
 	go func() { racing <- s.Run("claviger", "backup", "create", "data/fn-0", "racing.backup") }()
-	s.retire(t, "fn-0")
+	s.drainHost(t, "fn-0")
 	whole := []string{"load.backup", "last.backup"}
 	if r := <-racing; r.Code == 0 {
 		whole = append(whole, "racing.backup")
@@ -305,6 +305,6 @@ func backupsOfAnUpdate(t *testing.T, oldProgram string) {
 	}
 	s.Claviger("backup", "restore", "last.backup", "data/fn-1")
 	s.image = "2"
-	s.host(t, "fn-1", "", "")
-	told.unnoticed(t, c)
+	s.startHost(t, "fn-1", "", "")
+	calls.checkUndisturbed(t, c)
 }

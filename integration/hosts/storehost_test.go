@@ -23,9 +23,9 @@ import (
 
 // This file has the code of the child processes that tests start as hosts. storehosts_test.go checks what they report.
 
-// hostOrder configures a child process. App, Functions or Stores selects its role. With none of them, it reads and writes random values for
+// hostConfig configures a child process. App, Functions or Stores selects its role. With none of them, it reads and writes random values for
 // TestHostsAreKilled.
-type hostOrder struct {
+type hostConfig struct {
 	World, Cluster, Database, Schema, Machine string
 	App                                       bool          // the host is an instance of an app
 	Keys                                      int           // the number of values
@@ -47,7 +47,7 @@ type hostStep struct {
 	Refused string `json:",omitempty"` // the error of an operation that certainly had no effect
 }
 
-func monotonic() int64 {
+func monotonicNanos() int64 {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &t); err != nil {
 		panic(err)
@@ -55,18 +55,18 @@ func monotonic() int64 {
 	return t.Nano()
 }
 
-// storeHost is the main function of every child process. raw is a hostOrder in JSON. In the default role, it reads and replaces values
+// runChildHost is the main function of every child process. raw is a hostConfig in JSON. In the default role, it reads and replaces values
 // until it is killed.
-func storeHost(ctx context.Context, raw string) error {
-	var o hostOrder
+func runChildHost(ctx context.Context, raw string) error {
+	var o hostConfig
 	if err := json.Unmarshal([]byte(raw), &o); err != nil {
 		return err
 	}
 	if o.App {
-		return appHost(ctx, &o)
+		return runAppHost(ctx, &o)
 	}
 	if o.Functions {
-		return functionHost(ctx, &o)
+		return runFunctionHost(ctx, &o)
 	}
 	if o.Stores > 0 {
 		return writeStores(ctx, &o)
@@ -82,13 +82,13 @@ func storeHost(ctx context.Context, raw string) error {
 		if rand.IntN(3) > 0 {
 			s.Write = fmt.Sprintf("%s.%d.%d", o.Machine, os.Getpid(), n)
 		}
-		s.At, s.Begins = monotonic(), true
+		s.At, s.Begins = monotonicNanos(), true
 		if err := tell(s); err != nil {
 			return err
 		}
 		s.Begins = false
 		s.Found, err = replaceValue(ctx, stores[s.Key%len(stores)], s.Key, s.Write)
-		s.At = monotonic()
+		s.At = monotonicNanos()
 		switch {
 		case err == nil:
 		case s.Write == "" || errors.Is(err, persist.ErrConflict):
@@ -120,7 +120,7 @@ func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (f
 
 // openStores launches a simulated enclave, and opens the store with a key and a rollback register from the cluster. With o.Heads, it opens
 // one store for each value.
-func openStores(ctx context.Context, o *hostOrder) ([]*persist.Map, error) {
+func openStores(ctx context.Context, o *hostConfig) ([]*persist.Map, error) {
 	world, err := sim.OpenWorld(o.World)
 	if err != nil {
 		return nil, err

@@ -31,7 +31,7 @@ var (
 	hostsKeys = flag.Int("hosts.keys", 4, "values that they replace")
 )
 
-// hostVariable passes a hostOrder to a child process.
+// hostVariable passes a hostConfig to a child process.
 const hostVariable = "CLAVIGER_TEST_HOST"
 
 // TestHostsAreKilled lets many hosts read and replace values in one encrypted store, while they are killed and restarted. Their history
@@ -46,7 +46,7 @@ func TestHostsAreKilled(t *testing.T) {
 func killHosts(t *testing.T, heads bool) {
 	dir := t.TempDir()
 	server := postgrestest.Start(t, "max_connections=300")
-	o := hostOrder{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL(), Schema: "hosts", Machine: "first", Keys: *hostsKeys, Heads: heads}
+	o := hostConfig{World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: server.URL(), Schema: "hosts", Machine: "first", Keys: *hostsKeys, Heads: heads}
 	world, err := sim.CreateWorld(o.World)
 	if err != nil {
 		t.Fatal(err)
@@ -74,25 +74,25 @@ func killHosts(t *testing.T, heads bool) {
 		running.Go(func() { h.keepAlive(end, o, fmt.Sprintf("host-%d", i)) })
 	}
 	running.Wait()
-	h.check()
+	h.checkLinearizable()
 }
 
 // hostHistory collects the operations that the hosts report.
 type hostHistory struct {
-	t       testing.TB
-	told    faulttest.History // with times from the machine's monotonic clock
-	mu      sync.Mutex
-	client  int
-	kills   int
-	unknown int
-	refused int
+	t        testing.TB
+	reported faulttest.History // with times from the machine's monotonic clock
+	mu       sync.Mutex
+	client   int
+	kills    int
+	unknown  int
+	refused  int
 }
 
 // keepAlive runs a host until ctx ends, kills it now and then, and starts it again.
-func (h *hostHistory) keepAlive(ctx context.Context, o hostOrder, machine string) {
+func (h *hostHistory) keepAlive(ctx context.Context, o hostConfig, machine string) {
 	for ctx.Err() == nil {
-		listen, gone := h.listener()
-		if err := o.live(ctx, machine, time.Second/2+rand.N(*hostsTime/2), listen); err != nil {
+		listen, gone := h.newListener()
+		if err := o.runProcess(ctx, machine, time.Second/2+rand.N(*hostsTime/2), listen); err != nil {
 			h.t.Error(err)
 			return
 		}
@@ -100,9 +100,9 @@ func (h *hostHistory) keepAlive(ctx context.Context, o hostOrder, machine string
 	}
 }
 
-// listener returns two callbacks for one process: listen records a line of its output, and gone records its exit. An unfinished write may
+// newListener returns two callbacks for one process: listen records a line of its output, and gone records its exit. An unfinished write may
 // take effect at any time after its start.
-func (h *hostHistory) listener() (listen func(pid int, line string), gone func()) {
+func (h *hostHistory) newListener() (listen func(pid int, line string), gone func()) {
 	var begun *hostStep
 	h.mu.Lock()
 	h.client++
@@ -113,7 +113,7 @@ func (h *hostHistory) listener() (listen func(pid int, line string), gone func()
 		if begun.Write != "" {
 			call.Op = faulttest.Swap
 		}
-		h.told.Add(porcupine.Operation{ClientId: client, Input: call, Call: begun.At, Output: faulttest.Answer{Value: s.Found, Known: !s.Unknown}, Return: end})
+		h.reported.Add(porcupine.Operation{ClientId: client, Input: call, Call: begun.At, Output: faulttest.Answer{Value: s.Found, Known: !s.Unknown}, Return: end})
 	}
 	listen = func(_ int, line string) {
 		s := new(hostStep)
@@ -148,9 +148,9 @@ func (h *hostHistory) listener() (listen func(pid int, line string), gone func()
 	}
 }
 
-func (h *hostHistory) check() {
+func (h *hostHistory) checkLinearizable() {
 	h.t.Helper()
-	acknowledged, ops := 0, h.told.Operations()
+	acknowledged, ops := 0, h.reported.Operations()
 	for _, o := range ops {
 		if o.Output.(faulttest.Answer).Known {
 			acknowledged++
@@ -158,10 +158,10 @@ func (h *hostHistory) check() {
 	}
 	h.t.Logf("%d hosts, killed %d times: %d operations, %d of unknown outcome, %d refused", *hosts, h.kills, acknowledged, len(ops)-acknowledged, h.refused)
 	if acknowledged < 20 || h.kills < *hosts {
-		h.t.Errorf("too little has happened to mean anything")
+		h.t.Errorf("too little activity: want at least 20 acknowledged operations, and as many kills as hosts")
 	}
 	if err := faulttest.CheckRegisters(ops); err != nil {
-		h.t.Errorf("VIOLATION: this is not the history of one store: %v", err)
+		h.t.Errorf("VIOLATION: the history is not linearizable: %v", err)
 		return
 	}
 	h.t.Log("violations: 0")

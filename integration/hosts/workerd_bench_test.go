@@ -18,9 +18,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// statelessScenes are the benchmark's functions that run unchanged on Claviger and workerd. compute sends 500 invoices through JSON, sorts
+// statelessFunctions are the benchmark's functions that run unchanged on Claviger and workerd. compute sends 500 invoices through JSON, sorts
 // them, and adds them up for 97 accounts.
-const statelessScenes = `
+const statelessFunctions = `
 export function echo(value) { return value; }
 export function compute() {
 	const invoices = [], balances = {};
@@ -31,12 +31,12 @@ export function compute() {
 	return Object.keys(balances).length;
 }`
 
-const ourScenes = statelessScenes + `
+const clavigerFunctions = statelessFunctions + `
 export async function read() { return Number(await kv.get('count', 'text')); }
 export function write() { return kv.increment('count'); }`
 
-// workerdScenes keep the count in a Durable Object, which holds back its answer until the write is on the disk.
-const workerdScenes = `import * as stateless from './stateless.js';
+// workerdFunctions keep the count in a Durable Object, which holds back its answer until the write is on the disk.
+const workerdFunctions = `import * as stateless from './stateless.js';
 export class Tally {
 	constructor({ storage }) { this.storage = storage; }
 	async fetch({ url }) {
@@ -63,10 +63,10 @@ const config :Workerd.Config = (
 			durableObjectNamespaces = [(className = "Tally", uniqueKey = "tally", enableSql = true)]))],
 );`
 
-// A sceneCaller is one client with its own connection. It calls a function with sceneArguments.
-type sceneCaller func(scene string) (json.RawMessage, error)
+// functionCaller is one client with its own connection. It calls a function with callArguments.
+type functionCaller func(scene string) (json.RawMessage, error)
 
-var sceneArguments = []byte(`["hello"]`)
+var callArguments = []byte(`["hello"]`)
 
 // BenchmarkBesideWorkerd measures function calls beside a genuine workerd, in turns. Claviger has three key nodes and one function host
 // with files, and takes sealed calls. workerd takes plain HTTP, and keeps one Durable Object in SQLite on the same disk. The benchmark needs
@@ -80,8 +80,8 @@ func BenchmarkBesideWorkerd(b *testing.B) {
 		b.Skip("SKIPPED: there is no workerd in the PATH; 'bash .ci/release workerd' installs it")
 	}
 	w := testcluster.New(b)
-	newTheirs, newOurs := startWorkerdScenes(b, w, program), startOurScenes(b, w)
-	for side, call := range map[string]sceneCaller{"Claviger": newOurs(b), "workerd": newTheirs(b)} {
+	newTheirs, newOurs := startWorkerd(b, w, program), startClaviger(b, w)
+	for side, call := range map[string]functionCaller{"Claviger": newOurs(b), "workerd": newTheirs(b)} {
 		for _, c := range []struct{ scene, want string }{{"echo", `"hello"`}, {"write", "1"}, {"read", "1"}, {"compute", "97"}} {
 			if got, err := call(c.scene); err != nil || string(got) != c.want {
 				b.Fatalf("%s answers %s with %q, error %v; want %s", side, c.scene, got, err, c.want)
@@ -123,7 +123,7 @@ func ownConnection(b *testing.B) *http.Client {
 	return c
 }
 
-func startOurScenes(b *testing.B, w *testcluster.Cluster) (newCaller func(*testing.B) sceneCaller) {
+func startClaviger(b *testing.B, w *testcluster.Cluster) (newCaller func(*testing.B) functionCaller) {
 	for _, slot := range []string{"a", "b", "c"} {
 		w.EditConfig(slot, "archive: bolt", "archive: file") // as in production
 	}
@@ -132,20 +132,20 @@ func startOurScenes(b *testing.B, w *testcluster.Cluster) (newCaller func(*testi
 	w.StartNode("c")
 	w.AwaitVoters(3)
 	s := newSiteWithFiles(b, w)
-	s.host(b, "fn", "", "")
-	target := s.deploy(b, "scenes", ourScenes, functions.Settings{}).Target
-	return func(b *testing.B) sceneCaller {
+	s.startHost(b, "fn", "", "")
+	target := s.deployProject(b, "scenes", clavigerFunctions, functions.Settings{}).Target
+	return func(b *testing.B) functionCaller {
 		c := &functions.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target, Once: true}
 		return func(scene string) (json.RawMessage, error) {
-			result, err := c.Call(b.Context(), scene, sceneArguments)
+			result, err := c.Call(b.Context(), scene, callArguments)
 			return result.Value, err
 		}
 	}
 }
 
-func startWorkerdScenes(b *testing.B, w *testcluster.Cluster, program string) (newCaller func(*testing.B) sceneCaller) {
-	w.WriteFile("stateless.js", statelessScenes)
-	w.WriteFile("scenes.js", workerdScenes)
+func startWorkerd(b *testing.B, w *testcluster.Cluster, program string) (newCaller func(*testing.B) functionCaller) {
+	w.WriteFile("stateless.js", statelessFunctions)
+	w.WriteFile("scenes.js", workerdFunctions)
 	w.WriteFile("workerd.capnp", workerdConfig)
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -164,10 +164,10 @@ func startWorkerdScenes(b *testing.B, w *testcluster.Cluster, program string) (n
 	}
 	harness.Supervise(b, "workerd", p)
 	url := "http://" + listener.Addr().String() + "/"
-	return func(b *testing.B) sceneCaller {
+	return func(b *testing.B) functionCaller {
 		c := ownConnection(b)
 		return func(scene string) (value json.RawMessage, err error) {
-			err = workloadtest.Post(c, url+scene, sceneArguments, &value)
+			err = workloadtest.Post(c, url+scene, callArguments, &value)
 			return value, err
 		}
 	}
