@@ -69,7 +69,7 @@ func listServerArchives(w *testcluster.Cluster, address string) (ids []string) {
 	return ids
 }
 
-// queryReadiness asks a node's admin listener.
+// queryReadiness returns a node's response to /readyz.
 func queryReadiness(w *testcluster.Cluster, slot string) (code int, body string) {
 	w.T.Helper()
 	res, err := http.Get("http://" + texttest.ReadSetting(w.T, filepath.Join(w.Dir, slot+".yaml"), "admin: ") + "/readyz")
@@ -84,8 +84,8 @@ func queryReadiness(w *testcluster.Cluster, slot string) (code int, body string)
 	return res.StatusCode, string(raw)
 }
 
-// awaitFailingNodes waits until n of the nodes say that their stores have failed, and checks that their processes, with the roots,
-// are alive.
+// awaitFailingNodes waits until n of the nodes report a failed store. It checks that their processes keep running, because they hold the
+// root secrets in memory.
 func awaitFailingNodes(w *testcluster.Cluster, n int, slots ...string) {
 	w.T.Helper()
 	var failed []string
@@ -100,7 +100,7 @@ func awaitFailingNodes(w *testcluster.Cluster, n int, slots ...string) {
 		if time.Now().After(limit) {
 			w.T.Fatalf("%d nodes have failed, want %d: readyz says %v", len(failed), n, said)
 		}
-		w.Run(testcluster.DeriveArgs("laptop", "--timeout", "2s")...) // something to write, which may be refused
+		w.Run(testcluster.DeriveArgs("laptop", "--timeout", "2s")...) // makes the nodes write; the request may fail
 	}
 	for _, slot := range failed {
 		checkNodeSurvives(w, slot)
@@ -117,8 +117,8 @@ func checkNodeSurvives(w *testcluster.Cluster, slot string) {
 	}
 }
 
-// TestArchiveServer: three nodes keep their archives with one claviger-archive in raft-boltdb. It works through a failover;
-// kill -9 of the server stops every node cleanly, and what was archived is there afterwards.
+// TestArchiveServer runs three nodes that keep their archives on one claviger-archive server. The cluster must survive a leader failover.
+// When the server is killed, the nodes must stop serving without crashing, and the archives must be readable after its restart.
 func TestArchiveServer(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -134,7 +134,7 @@ func TestArchiveServer(t *testing.T) {
 	leader := w.AwaitVoters(3)
 	first := w.DeriveKey("laptop")
 	if ids := listServerArchives(w, address); len(ids) != 3 {
-		t.Errorf("archives of three boots: %v", ids)
+		t.Errorf("the server has the archives %v, want one for each of three boots", ids)
 	}
 	w.Nodes[leader].Kill()
 	w.StartNode(leader)
@@ -144,11 +144,11 @@ func TestArchiveServer(t *testing.T) {
 	}
 	ids := listServerArchives(w, address)
 	if len(ids) != 4 {
-		t.Errorf("archives of four boots: %v", ids)
+		t.Errorf("the server has the archives %v, want one for each of four boots", ids)
 	}
 
 	server.Kill()
-	// The last of them may never find out: without a majority it has nothing to write. It serves nothing either.
+	// The third node may never notice, because it has nothing to write without a quorum. It must not be ready either.
 	awaitFailingNodes(w, 2, "a", "b", "c")
 	for slot := range w.Nodes {
 		if code, body := queryReadiness(w, slot); code == http.StatusOK {
@@ -181,7 +181,7 @@ func TestArchiveServer(t *testing.T) {
 			n, size = n+1, size+len(r)
 		}
 		if n < 10 {
-			t.Errorf("archive %s has %d records", text, n)
+			t.Errorf("archive %s has %d records, want at least 10", text, n)
 		}
 		t.Logf("archive %.12s: %d sealed records, %d bytes", text, n, size)
 	}
@@ -190,8 +190,8 @@ func TestArchiveServer(t *testing.T) {
 	}
 }
 
-// TestArchiveServerOfAMinority: the node whose archive server is killed stops serving and keeps its roots; the majority on
-// disks of its own does not notice. One of them has relaxed fsync, and says what that risks.
+// TestArchiveServerOfAMinority kills the archive server of one node. That node must stop serving but keep its root secrets, and the two
+// nodes with local disks must continue. One of those has relaxed fsync, and must log a warning about it.
 func TestArchiveServerOfAMinority(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

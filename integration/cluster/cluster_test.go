@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestClusterOfProcesses is the README's tour with separate processes: three key nodes, a function host, an app's key,
-// kill -9 of the leader, the same key again, the killed node back, a cluster without quorum, and everything stopped.
+// TestClusterOfProcesses runs three key nodes and a function host as processes. An app's key and a function's data must survive kill -9 of
+// the leader, and the killed node must rejoin. Without a quorum, no key may be released.
 func TestClusterOfProcesses(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -52,7 +52,7 @@ func TestClusterOfProcesses(t *testing.T) {
 	checkWithoutQuorum(t, w)
 }
 
-// checkFollowerServes asks each node alone: a follower sends the client on to the leader.
+// checkFollowerServes checks that a client gets the same key whichever node it contacts first.
 func checkFollowerServes(t *testing.T, w *testcluster.Cluster) {
 	t.Helper()
 	want := w.DeriveKey("laptop")
@@ -64,7 +64,7 @@ func checkFollowerServes(t *testing.T, w *testcluster.Cluster) {
 	}
 }
 
-// checkWithoutQuorum leaves one node of three: nothing is released, and the refusal says why.
+// checkWithoutQuorum kills two of three nodes, and checks that a key request fails with an error that explains why.
 func checkWithoutQuorum(t *testing.T, w *testcluster.Cluster) {
 	t.Helper()
 	left := w.AwaitVoters(3)
@@ -75,35 +75,37 @@ func checkWithoutQuorum(t *testing.T, w *testcluster.Cluster) {
 	}
 	r := w.Run(testcluster.DeriveArgs("laptop", "--timeout", "3s")...)
 	if r.Code != 1 || r.Stdout != "" || !strings.Contains(r.Stderr, "no quorum") && !strings.Contains(r.Stderr, "too few nodes") {
-		t.Errorf("without a quorum: exit code %d, stdout %q, stderr %s", r.Code, r.Stdout, r.Stderr)
+		t.Errorf("derive a key without a quorum: exit code %d, stdout %q, stderr %s; want 1, no key and the reason", r.Code, r.Stdout, r.Stderr)
 	}
 	if code := w.Nodes[left].Stop(t); code != 0 {
 		t.Errorf("clavigerd-sim stopped with exit code %d:\n%s", code, w.Nodes[left].Tail())
 	}
 }
 
-// TestGenesisOnlyOnce: a second genesis, a join without a cluster file and a join without anybody are refused.
+// TestGenesisOnlyOnce checks that a node refuses to join before a cluster exists, to bootstrap without a genesis section, and to bootstrap
+// twice.
 func TestGenesisOnlyOnce(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	w := testcluster.New(t)
 	r := w.Run("clavigerd-sim", "b.yaml")
 	if r.Code != 2 || !strings.Contains(r.Stderr, "start the first node with --genesis") {
-		t.Errorf("joining nothing: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("join before the bootstrap: exit code %d, want 2 and the advice to use --genesis: %s", r.Code, r.Stderr)
 	}
 	r = w.Run("clavigerd-sim", "--genesis", "b.yaml")
 	if r.Code != 2 || !strings.Contains(r.Stderr, "genesis section") {
-		t.Errorf("genesis without a section: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("bootstrap without a genesis section: exit code %d, want 2 and the reason: %s", r.Code, r.Stderr)
 	}
 	w.StartNode("a", "--genesis")
 	w.Nodes["a"].Kill()
 	r = w.Run("clavigerd-sim", "--genesis", "a.yaml")
 	if r.Code != 2 || !strings.Contains(r.Stderr, "is already bootstrapped") {
-		t.Errorf("a second genesis: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("bootstrap again: exit code %d, want 2 and the reason: %s", r.Code, r.Stderr)
 	}
 }
 
-// TestDaemonConfigurations: what a configuration must not contain is refused before anything starts.
+// TestDaemonConfigurations checks that the daemons reject invalid configurations with exit code 2 and a message that names the problem.
+// Each case replaces one text in a valid file.
 func TestDaemonConfigurations(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -155,7 +157,7 @@ func TestDaemonConfigurations(t *testing.T) {
 	}
 }
 
-// TestProductionRefusesToRunHere: outside an enclave the production daemons do not start, whatever their configuration.
+// TestProductionRefusesToRunHere checks that the production daemons do not start outside an enclave.
 func TestProductionRefusesToRunHere(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -171,10 +173,10 @@ func TestProductionRefusesToRunHere(t *testing.T) {
 		}
 	}
 	if r := w.Run("clavigerd", "node.yaml"); r.Code != 1 || !strings.Contains(r.Stderr, "use clavigerd-sim") {
-		t.Errorf("clavigerd: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("clavigerd: exit code %d, want 1 and the advice to use the simulator: %s", r.Code, r.Stderr)
 	}
 	// Built without a cluster id, the function host does not even look for an enclave.
 	if r := w.Run("claviger-fn", "fn.yaml"); r.Code != 1 || !strings.Contains(r.Stderr, "pins no cluster") {
-		t.Errorf("claviger-fn: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("claviger-fn: exit code %d, want 1 because it pins no cluster: %s", r.Code, r.Stderr)
 	}
 }

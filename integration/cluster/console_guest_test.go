@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// guestConsoleScript gives a guest a secret, a certificate and a key, and lets three starts fail. Then the key's version is disabled, and a
-// change to the next image waits.
+// guestConsoleScript prepares what the console must show. A guest gets a secret, a certificate and a key, and three requests are refused.
+// The key version is then disabled, and a policy change is left pending. NAME and LOOK are placeholders, as in consoleScript.
 const guestConsoleScript = `
 ssh-keygen -q -t ed25519 -N '' -C 'NAME' -f alice
 ssh-keygen -q -t ed25519 -N '' -C bob -f bob
@@ -49,7 +49,8 @@ curl -sS --data "$(grep -o 'http://.*' console.log)" LOOK
 kill $console $dev
 `
 
-// TestConsoleListsSecretsCertificatesAndHolders: the page has secrets, certificates, holders, operators and moves, and its counts are those of its lists.
+// TestConsoleListsSecretsCertificatesAndHolders checks that the console shows secrets, certificates, key holders, operators and the
+// remaining node moves. Its counters must match its lists, and it must not show a secret's value.
 func TestConsoleListsSecretsCertificatesAndHolders(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -74,10 +75,11 @@ func TestConsoleListsSecretsCertificatesAndHolders(t *testing.T) {
 	defer look.Close()
 	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", hostile, "LOOK", look.URL).Replace(guestConsoleScript))
 	if !looked {
-		t.Error("nobody has looked at the page")
+		t.Error("the script did not trigger the check of the page")
 	}
 }
 
+// lookAtGuests opens the console in a window of this width, and checks its contents.
 func lookAtGuests(t *testing.T, url string, width int) error {
 	b, err := browsertest.Open(t.Context(), t)
 	if err == nil {
@@ -121,7 +123,7 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 		t.Errorf("the page has a secret's value, the common beginning of keys or markup, or it is %d pixels too wide", page.Wide)
 	}
 	if shown.Counted != shown.Listed || shown.Listed[1] < 3 || fmt.Sprint(shown.Marks) != "[RTMR2 differs RTMR2 differs]" {
-		t.Errorf("%+v", shown)
+		t.Errorf("the page shows %+v, want equal counters and lists, at least 3 refusals, and RTMR2 marked twice", shown)
 	}
 	if t.Failed() {
 		t.Logf("in a window of %d pixels: %s", width, page.Text)
@@ -132,7 +134,8 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 	return nil
 }
 
-// TestConsoleMarksRecombinedMeasurementsAsNew: a build is new if it combines the registers of two old ones, or if it leaves a register out.
+// TestConsoleMarksRecombinedMeasurementsAsNew checks how the console marks the measurement registers in a policy change. A build must not
+// appear unchanged if it combines the values of two old builds, or omits a register.
 func TestConsoleMarksRecombinedMeasurementsAsNew(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -25,11 +25,12 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// hostile is what people and function hosts put into names.
+// hostile is an HTML injection that the tests put into names. The console must show it as text.
 const hostile = `<img src=x onerror=document.title=1>`
 
-// consoleScript runs a cluster, a policy whose change waits, a function host, and the console. LOOK is an address that looks at the page and
-// answers when it is done.
+// consoleScript starts a cluster with a pending policy change, a function host and the console. The test replaces NAME with an approver's
+// name, OTHERS with more flags, and LOOK with the URL of a test server. The script posts the console's URL to that server, which checks the
+// page before it responds.
 const consoleScript = `
 ssh-keygen -q -t ed25519 -N '' -C 'NAME' -f alice
 ssh-keygen -q -t ed25519 -N '' -C bob -f bob
@@ -65,8 +66,8 @@ curl -sS --data "$(grep -o 'http://.*' console.log)" LOOK
 kill $console $fn $dev
 `
 
-// TestConsole opens the page of 'claviger console' in Chromium, also as wide as phones are: it shows the cluster, function hosts, a policy whose
-// change waits and who would lose access by it. What people and hosts have typed is text there.
+// TestConsole opens 'claviger console' in Chromium, at phone and desktop sizes. The page must show the cluster, the function hosts, a
+// pending policy change, and the workloads that would lose access. Text from users and hosts must never become markup.
 func TestConsole(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -96,12 +97,12 @@ func TestConsole(t *testing.T) {
 	}
 	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", name, "OTHERS", others, "LOOK", look.URL).Replace(consoleScript))
 	if !looked {
-		t.Error("nobody has looked at the page")
+		t.Error("the script did not trigger the check of the page")
 	}
 }
 
-// TestConsoleInAnOutage ends the database of a function host, and then most nodes of the cluster: the page names that, and not what comes of
-// it.
+// TestConsoleInAnOutage stops a function host's database, and then a quorum of the nodes. Each time, the console must show the root cause
+// alone, without its consequences.
 func TestConsoleInAnOutage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -134,7 +135,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The page shows one cause in the end, with all of these texts.
+	// until waits until the page shows at most one cause, and that cause or the summary contains all these texts.
 	until := func(texts ...string) {
 		t.Helper()
 		wanted, err := json.Marshal(texts)
@@ -162,8 +163,8 @@ func TestConsoleInAnOutage(t *testing.T) {
 	}
 }
 
-// TestConsoleIsNotHealthyWhileAPassphraseIsPending: while the command waits for the passphrase of a key, nobody answers about policies. The page does not call that
-// health.
+// TestConsoleIsNotHealthyWhileAPassphraseIsPending simulates a console command that waits for a key's passphrase, so that the request for
+// policies hangs. The page must mark the policies as outdated, and explain why.
 func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -202,9 +203,9 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 			look();
 		})`, &says))
 	if err != nil || !strings.Contains(says, "may ask for your key") {
-		t.Errorf("the page says %q, %v", says, err)
+		t.Errorf("the policies are marked with %q (error %v), want a hint about the key prompt", says, err)
 	}
-	// Nor does its last verdict stay when the command has ended.
+	// When the command exits, the page must replace its last summary with "No answer".
 	gone.Store(true)
 	err = b.Eval(`new Promise((done) => {
 		const look = () => document.getElementById('summary').textContent.startsWith('No answer') ? done() : setTimeout(look, 5000);
@@ -215,7 +216,8 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 	}
 }
 
-// hostileHost is a function host that wants to do more than to be read.
+// hostileHost serves the status of a malicious function host, with markup, overlong texts, and the names of JavaScript's built-in
+// properties.
 func hostileHost(w http.ResponseWriter, _ *http.Request) {
 	long := strings.Repeat("w", 300)
 	_ = json.NewEncoder(w).Encode(functions.Status{
@@ -227,7 +229,8 @@ func hostileHost(w http.ResponseWriter, _ *http.Request) {
 	})
 }
 
-// visitViews follows the link to each view, and ends at the overview.
+// visitViews is JavaScript that opens each view, ending at the overview. It returns their text, the largest horizontal overflow in pixels,
+// and the controls that are less than 44 pixels high.
 const visitViews = `(async () => {
 	const until = async (test) => { while (!test()) await new Promise((later) => setTimeout(later, 50)); };
 	await until(() => document.body?.dataset.ready);
@@ -242,7 +245,7 @@ const visitViews = `(async () => {
 	return { ...page, images: document.images.length, title: document.title };
 })()`
 
-// lookAtConsole looks at the page in the sizes of phones and desks.
+// lookAtConsole checks the page at two phone sizes and one desktop size. If save is not empty, it writes a screenshot to that file.
 func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 	b, err := browsertest.Open(ctx, t)
 	if err != nil {
@@ -270,7 +273,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 			t.Errorf("in a window of %d pixels the page is %d wider", window.width, page.Wide)
 		}
 		if len(page.Small) > 0 && window.width < 600 {
-			t.Errorf("too small for a finger: %q", page.Small)
+			t.Errorf("these controls are too small for a touch screen, want a height of 44 pixels: %q", page.Small)
 		}
 		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
 			"Refused build: C:", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
@@ -297,7 +300,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 	if save != "" {
 		return b.SaveScreenshot(save)
 	}
-	// Who looks for a project finds it, by its name or id.
+	// The search field must find a project by part of its name.
 	var found string
 	err = b.Eval(`new Promise((done) => {
 		const find = document.getElementById('find'), table = document.getElementById('found');
@@ -307,7 +310,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 		find.dispatchEvent(new Event('input'));
 	})`, &found)
 	if !strings.Contains(found, "passwords") || strings.Contains(found, "proto") {
-		t.Errorf("it finds %q", found)
+		t.Errorf("the search for PASSW found %q, want only the project passwords", found)
 	}
 	return err
 }

@@ -43,6 +43,9 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
+// The tests in this file flood each daemon with unauthenticated connections that stay silent, send incomplete requests, or never read their
+// responses. The daemon must keep serving a legitimate ("honest") client, and stay within its memory limit.
+
 const (
 	floodConns  = 2000
 	floodMemory = 512e6   // bytes that a daemon may take
@@ -51,8 +54,8 @@ const (
 
 var bigEndian = encoding.BigEndian
 
-// flood opens floodConns connections from 127.0.0.2. Each sends one of the texts and reads nothing. An honest client asks all the while,
-// and for three more seconds. wrap makes the handshake, if there is one.
+// flood opens floodConns connections from 127.0.0.2. Each performs the handshake wrap, unless that is nil, sends one of the payloads, and
+// reads nothing. Meanwhile, and for three more seconds, honest is called in a loop and must not fail.
 func flood(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, error), texts [][]byte, honest func() error) {
 	t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, Timeout: harness.Timeout}
@@ -67,7 +70,7 @@ func flood(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, er
 					continue
 				}
 				conns[n] = c
-				_ = c.(*net.TCPConn).SetReadBuffer(4 << 10) // the kernel shall not take the answers
+				_ = c.(*net.TCPConn).SetReadBuffer(4 << 10) // keeps the kernel from buffering the responses
 				if wrap != nil {
 					if c, err = wrap(c); err != nil {
 						continue
@@ -96,7 +99,7 @@ func flood(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, er
 	slices.Sort(times)
 	t.Logf("%s, beside %d strangers: %d honest requests, median %v, p99 %v", what, connected.Load(), len(times), times[len(times)/2], times[len(times)*99/100])
 	if failed != nil || connected.Load() < floodConns*9/10 {
-		t.Fatalf("%s: want nearly %d strangers, and no error of the honest client: %v", what, floodConns, failed)
+		t.Fatalf("%s: want nearly %d flooding connections, and no error of the honest client: %v", what, floodConns, failed)
 	}
 }
 
@@ -115,11 +118,11 @@ func checkPeak(t *testing.T, p *processtest.Process, most float64) {
 	peak := residentPeak(t, p)
 	t.Logf("resident memory so far: at most %.0f MB", peak/1e6)
 	if peak > most {
-		t.Errorf("want at most %.0f MB", most/1e6)
+		t.Errorf("the peak of resident memory is too high, want at most %.0f MB", most/1e6)
 	}
 }
 
-// plainAbuses are the bad things of HTTP/1: silence, endless headers, parts of bodies, and unread answers.
+// plainAbuses returns payloads that tie up an HTTP/1 server: nothing at all, unfinished headers, partial bodies, and pipelined requests.
 func plainAbuses(get, post string) [][]byte {
 	header := []byte("GET / HTTP/1.1\r\nHost: a\r\n")
 	for i := int64(36 * 36); len(header) < 32<<10; i++ {
@@ -133,7 +136,7 @@ func plainAbuses(get, post string) [][]byte {
 	}
 }
 
-// upgradeToFrames is the handshake for calls in frames.
+// upgradeToFrames upgrades a connection to the framed protocol for function calls.
 func upgradeToFrames(c net.Conn) (net.Conn, error) {
 	fmt.Fprintf(c, "GET /v1/functions/%064d HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: claviger-calls/1\r\n\r\n", 0)
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
@@ -155,7 +158,7 @@ func frameAbuses() [][]byte {
 	return [][]byte{nil, {0}, whole(60 << 10)[:7<<10], whole(200_000)[:contentsAt+1], whole(1 << 20)[:contentsAt+1<<20-1], unread}
 }
 
-// stalledStreams is what a client of HTTP/2 sends that opens all streams, and gives the server no window for answers.
+// stalledStreams returns an HTTP/2 payload that opens the maximum number of streams, with a flow-control window of zero for the responses.
 func stalledStreams(method, path string, body int) []byte {
 	const data, headers, settings, endStream, endHeaders = 0, 1, 4, 1, 4
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
@@ -180,7 +183,7 @@ func stalledStreams(method, path string, body int) []byte {
 	return out
 }
 
-// getter returns an honest client of a URL.
+// getter returns a function that fetches the URL as an honest client.
 func getter(t testing.TB, url string) func() error {
 	web := &http.Client{Transport: &http.Transport{}, Timeout: harness.Timeout}
 	t.Cleanup(web.CloseIdleConnections)
@@ -199,7 +202,7 @@ func getAll(web *http.Client, url string) error {
 	return err
 }
 
-// checkBalancer keeps 400 connections of one address, and uses each twice.
+// checkBalancer checks that the limits do not affect a load balancer: it keeps 400 connections from one address open, and uses each twice.
 func checkBalancer(t *testing.T, address, path string) {
 	t.Helper()
 	var pool []*bufio.ReadWriter
@@ -236,7 +239,7 @@ func askOn(c *bufio.ReadWriter, path string) error {
 	return res.Body.Close()
 }
 
-// configWithoutEvidence returns the configuration of a client that anybody can be.
+// configWithoutEvidence returns the configuration of a client that presents no attestation evidence.
 func configWithoutEvidence(w *testcluster.Cluster) client.Config {
 	w.T.Helper()
 	world, err := sim.OpenWorld(filepath.Join(w.Dir, "world.json"))
@@ -250,7 +253,7 @@ func configWithoutEvidence(w *testcluster.Cluster) client.Config {
 	return client.Config{ClusterID: id, Root: world.Root(), Endpoints: []string{texttest.ReadSetting(w.T, filepath.Join(w.Dir, "a.yaml"), "api: ")}}
 }
 
-// handshake returns the attested handshake of such a client.
+// handshake returns a function that performs the attested TLS handshake, in which only the node presents evidence.
 func handshake(t *testing.T, c client.Config) func(net.Conn) (net.Conn, error) {
 	verifier, err := attest.NewVerifier(attest.Config{Root: c.Root})
 	if err != nil {
@@ -296,7 +299,8 @@ func checkAuditor(t *testing.T, c client.Config) {
 	}
 }
 
-// A node under ulimit -v has 2,000 connections without evidence on each of its listeners in turn. An app gets its keys all the while.
+// TestNodeUnderUnauthenticatedFlood floods the API, admin and public listeners of a node in turn, under ulimit -v. An app must get its keys
+// throughout.
 //
 //	CLAVIGER_TEST_ALL=1 go test ./integration/cluster -run TestNodeUnderUnauthenticatedFlood -v
 func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
@@ -347,12 +351,13 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	}
 }
 
-// Other hosts of a store use the API's listener too.
+// TestFunctionHostUnderUnauthenticatedFlood floods a function host's API, with HTTP and with frames, and its admin listener. There is no
+// separate listener for other hosts, which use the API too.
 func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := testcluster.New(t)
 	w.StartNode("a", "--genesis")
-	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/limits.md says
+	const most = (80 + 128 + 500) << 20 // idle memory, garbage and requests in flight, from docs/reference/limits.md
 	host, file := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.Dir, "fn.yaml")
 	w.DeployPasswordManager(t)
 	call := func() error {
@@ -373,7 +378,8 @@ func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	checkPeak(t, host, most)
 }
 
-// BenchmarkHostAmongStrangers measures the resident memory of a new function host, before and beside 2,000 strangers. docs/reference/benchmarks.md has the result.
+// BenchmarkHostAmongStrangers measures the resident memory of a new function host, before and during a flood of 2,000 unauthenticated
+// connections. docs/reference/benchmarks.md has the result.
 func BenchmarkHostAmongStrangers(b *testing.B) {
 	for _, kind := range []struct {
 		name  string
@@ -393,7 +399,8 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 	}
 }
 
-// The app runs in this process, so its heap is measured beside those of cluster and clients.
+// TestAppUnderUnauthenticatedFlood floods an app while a client sends mail messages. The app runs in this process, so the measured heap
+// includes the cluster and the clients.
 func TestAppUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	// Whatever is allocated during a collection survives it. The route would add hundreds of MB of garbage, so it pauses meanwhile.
@@ -423,11 +430,12 @@ func TestAppUnderUnauthenticatedFlood(t *testing.T) {
 		return err
 	})
 	if t.Logf("heap and stacks: at most %d MB", peak/1e6); peak > floodMemory {
-		t.Errorf("want at most %.0f MB", floodMemory/1e6)
+		t.Errorf("the peak of heap and stacks is too high, want at most %.0f MB", floodMemory/1e6)
 	}
 }
 
-// Strangers stay silent or leave records unread. A node goes on writing, and a newcomer gets the list.
+// TestArchiveServerUnderUnauthenticatedFlood floods an archive server with connections that stay silent or leave records unread. An open
+// archive must stay writable, and a new connection must be able to list the archives.
 func TestArchiveServerUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := testcluster.New(t)

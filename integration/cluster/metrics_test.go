@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/integration/internal/texttest"
 )
 
-// checkMetricsAreDocumented compares what the nodes export with what the guide says: the same names, no more and no fewer.
+// checkMetricsAreDocumented checks that the nodes export exactly the metrics in docs/reference/metrics.md, and all that the alerts and the
+// dashboard use. TestClusterOfProcesses calls it.
 func checkMetricsAreDocumented(w *testcluster.Cluster) {
 	w.T.Helper()
 	have := map[string]bool{}
@@ -54,7 +55,8 @@ func checkMetricsAreDocumented(w *testcluster.Cluster) {
 	}
 }
 
-// documentedMetrics are those in docs/reference/metrics.md, where `_x` has the subsystem of the name before it.
+// documentedMetrics returns the names in docs/reference/metrics.md. An abbreviated name such as `_x` takes the prefix of the preceding full
+// name.
 func documentedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
@@ -74,7 +76,7 @@ func documentedMetrics(t testing.TB) map[string]bool {
 
 var metricType = regexp.MustCompile(`(?m)^# TYPE (claviger_[a-z_]+) `)
 
-// watchedMetrics are those that alerts and dashboard ask for, without the suffixes of histograms.
+// watchedMetrics returns the metrics that the alerts and the dashboard query, without the suffix _bucket.
 func watchedMetrics(t testing.TB) map[string]bool {
 	t.Helper()
 	var dashboard struct {

@@ -27,7 +27,10 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// cloud is a world whose nodes have a join key. A node that restarts there has an empty disk and another machine.
+// The tests in this file reschedule nodes as a cloud does: a node restarts on another machine, with an empty disk. The commands call that a
+// move. The operators authorise a number of moves in advance for a join key, so that they need not sign each one.
+
+// cloud is a cluster whose nodes have a join key.
 type cloud struct {
 	*testcluster.Cluster
 	slots   []string
@@ -36,7 +39,7 @@ type cloud struct {
 	starts  int
 }
 
-// newCloud founds a cluster whose open slots are all taken.
+// newCloud bootstraps a cluster with no open slot left, so that a new machine can join only by a move.
 func newCloud(t *testing.T, slots ...string) *cloud {
 	offsets := []int{301, 302} // 'sim init' also probes the ports of its function host
 	for i := range slots {
@@ -84,7 +87,7 @@ func (c *cloud) address(slot string, offset int) string {
 	return fmt.Sprint("127.0.0.1:", c.base+offset+1+slices.Index(c.slots, slot))
 }
 
-// place configures a slot on a machine that no node has had, with more lines. It returns the data folder.
+// place configures a slot for a new machine, and adds the lines in more. It returns the new data folder.
 func (c *cloud) place(slot, more string) string {
 	c.starts++
 	var join []string
@@ -99,7 +102,8 @@ func (c *cloud) place(slot, more string) string {
 	return data
 }
 
-// writer is an app that counts up in a store behind a register of the cluster. It repeats no write.
+// writer is an app that keeps incrementing a counter in a store with a rollback register. It never retries, so a failed write fails the
+// test.
 type writer struct {
 	store          *persist.Map
 	writes, failed atomic.Int64
@@ -161,7 +165,8 @@ func (w *writer) write() error {
 	return err
 }
 
-// TestFiveNodesAreRescheduledUnderLoad kills each of five nodes and starts it on another machine, one after the other, while an app writes.
+// TestFiveNodesAreRescheduledUnderLoad kills each of five nodes in turn, and restarts it on another machine. No write of an app may fail,
+// and the operators sign nothing after authorising the join key.
 func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -186,7 +191,7 @@ func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	t.Logf("%d nodes moved in %v: %d writes, %d failed, the longest took %v; %d signatures after the first statement",
 		after.Moves.Count, took.Round(time.Second), app.writes.Load(), app.failed.Load(), app.longest.Round(time.Millisecond), signatures)
 	if signatures != 0 || after.Moves.Count != 5 || after.Moves.Left != 15 || took > 2*time.Minute {
-		t.Errorf("%d statements, %d moves, %d left, in %v", signatures, after.Moves.Count, after.Moves.Left, took)
+		t.Errorf("got %d statements, %d moves and %d moves left in %v; want 0, 5 and 15 within two minutes", signatures, after.Moves.Count, after.Moves.Left, took)
 	}
 	var count string
 	err := app.store.View(t.Context(), func(tx *persist.Tx) error {
@@ -198,12 +203,12 @@ func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 		t.Errorf("the store holds %q, %v; or the key has changed", count, err)
 	}
 	if out := c.Claviger("cluster", "moves", "--sim", "world.json"); strings.Count(out, "from platform") != 5 {
-		t.Errorf("the record of moves:\n%s", out)
+		t.Errorf("want 'cluster moves' to list five moves, got:\n%s", out)
 	}
 }
 
-// TestRecoveryOnNewMachinesAfterQuorumLoss loses the machines of two nodes of three. The operators sign once: for the survivor's history, for the join
-// key, and for the machine of the node that has no join key.
+// TestRecoveryOnNewMachinesAfterQuorumLoss recovers a cluster after two of its three machines are lost. One signed statement must be enough
+// to approve the survivor's history, the join key, and the machine of a node that has no join key.
 func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -226,7 +231,7 @@ func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	approve := []string{"cluster", "recover", "approve", "--root", "root.pem", "--report", data + "/recovery/recovery-report.json",
 		"--cluster-id", cluster.String(), "--source", "a", "--stopped", "a", "--destroyed", "all", "--machine", "b=" + platform}
 	if r := c.Run(append([]string{"claviger"}, approve...)...); r.Code != 2 || !strings.Contains(r.Stderr, "--moves-by "+c.joinKey+" --moves-allow 19") {
-		t.Errorf("without a word about the join key: exit code %d, %s", r.Code, r.Stderr)
+		t.Errorf("approve without --moves-by: exit code %d, want 2 and the flags to add: %s", r.Code, r.Stderr)
 	}
 	approve = append(approve, "--moves-by", c.joinKey, "--moves-allow", "19")
 	var read struct {
@@ -241,7 +246,7 @@ func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	c.StartNode("a")
 	c.AwaitVoters(3)
 	if after := c.status(); after.Epoch != 2 || after.AdminSequence != 1 || after.Moves.Left != 18 || c.DeriveKey("laptop", "--generation", "1") != key {
-		t.Errorf("epoch %d, %d statements, %d moves left; or the key has changed", after.Epoch, after.AdminSequence, after.Moves.Left)
+		t.Errorf("got epoch %d, %d statements and %d moves left; want 2, 1, 18 and an unchanged key", after.Epoch, after.AdminSequence, after.Moves.Left)
 	}
 }
 
@@ -264,7 +269,8 @@ func (c *cloud) await(what string, done func() bool) {
 	}
 }
 
-// TestNewFirmwareInOneRound: the provider updates its firmware, and each node restarts on another machine.
+// TestNewFirmwareInOneRound checks that a firmware update needs only one statement. Each node restarts on a machine with the new firmware,
+// and the cluster then removes the old firmware from the node policy by itself.
 func TestNewFirmwareInOneRound(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -284,8 +290,8 @@ func TestNewFirmwareInOneRound(t *testing.T) {
 		c.AwaitVoters(3)
 	}
 	c.await("the old firmware ends", func() bool { return slices.Equal(c.NodePolicy(), []string{next}) })
-	// The operators have signed twice. The removal uses a number too.
+	// The operators have signed twice, and the automatic removal takes a sequence number too.
 	if after := c.status(); after.AdminSequence != 3 || c.DeriveKey("laptop") != key {
-		t.Errorf("the sequence number is %d; or the key has changed", after.AdminSequence)
+		t.Errorf("the sequence number is %d, want 3 and an unchanged key", after.AdminSequence)
 	}
 }

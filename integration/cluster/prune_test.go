@@ -16,9 +16,9 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// TestPrune: nodes that restart leave archives behind, on files, in databases and with an archive server. What the leader
-// does not know as the archive of a boot in a slot goes, once it has rested and when it is asked for; nothing else does. What
-// is left is enough to recover from: the same key, after every node has died at once.
+// TestPrune checks 'cluster prune' on the archives that restarted nodes leave behind, in files, in bolt and on an archive server. It must
+// delete only the archives of ended boots, only after the idle time, and only with --delete. The remaining archives must be enough to
+// recover the cluster after all nodes are killed.
 func TestPrune(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -46,10 +46,10 @@ func TestPrune(t *testing.T) {
 	for _, dir := range stores {
 		both := archivesIn(w, dir)
 		if r := pruneArchives(w, dir, "--delete"); r.Ended != 0 || len(r.Archives) != 2 || !slices.Equal(archivesIn(w, dir), both) {
-			t.Errorf("%s: what was written to just now was pruned: %+v", dir, r)
+			t.Errorf("%s: prune within the idle time: got %+v, want both archives kept", dir, r)
 		}
 		if r := pruneArchives(w, dir, "--idle", "0s"); r.Ended != 1 || r.Bytes == 0 || r.Deleted || !slices.Equal(archivesIn(w, dir), both) {
-			t.Errorf("%s: nothing was to be deleted yet: %+v", dir, r)
+			t.Errorf("%s: prune without --delete: got %+v, want one ended archive and nothing deleted", dir, r)
 		}
 		r := pruneArchives(w, dir, "--idle", "0s", "--delete")
 		left := archivesIn(w, dir)
@@ -58,7 +58,7 @@ func TestPrune(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(link, "precious")); err != nil {
-		t.Errorf("behind a link: %v", err)
+		t.Errorf("want the file behind the symbolic link to survive pruning: %v", err)
 	}
 	refuseToPrune(w)
 
@@ -84,7 +84,7 @@ func archivesIn(w *testcluster.Cluster, dir string) (ids []string) {
 	return ids
 }
 
-// plantDecoys puts beside archives what is none: a link to a directory, named as a server.
+// plantDecoys adds a symbolic link that is named like an archive, and returns the directory that it points to. Pruning must not follow it.
 func plantDecoys(w *testcluster.Cluster, dir string) (target string) {
 	w.T.Helper()
 	target = w.T.TempDir()
@@ -99,6 +99,7 @@ func plantDecoys(w *testcluster.Cluster, dir string) (target string) {
 	return target
 }
 
+// pruned is the JSON output of 'cluster prune'.
 type pruned struct {
 	Archives []struct{ Server string }
 	Ended    int
@@ -115,7 +116,8 @@ func pruneArchives(w *testcluster.Cluster, dir string, flags ...string) (p prune
 	return p
 }
 
-// refuseToPrune is about directories that are not this cluster's, or of which the leader cannot be asked.
+// refuseToPrune checks that pruning refuses another cluster's directory, a directory without archives, a negative idle time, and a cluster
+// below --min-epoch.
 func refuseToPrune(w *testcluster.Cluster) {
 	w.T.Helper()
 	other := filepath.Join(w.Dir, "other", strings.Repeat("7", 64))
@@ -144,7 +146,7 @@ func refuseToPrune(w *testcluster.Cluster) {
 
 var statementHash = regexp.MustCompile(`(?m)^statement +SHA-256 ([0-9a-f]{16})`)
 
-// recoverFrom brings the cluster back from archives on files, by shares and the signature of the one operator.
+// recoverFrom recovers the cluster from a directory of archives, with the recovery shares and the single operator's signature.
 func recoverFrom(w *testcluster.Cluster, slot, archives string) {
 	w.T.Helper()
 	w.Claviger("sim", "quote", "--sim", "world.json", "--machine", "laptop", "--image", "orders", "--out", "quote.bin", "--root-out", "root.pem")
@@ -187,7 +189,7 @@ func recoverFrom(w *testcluster.Cluster, slot, archives string) {
 	awaitReady(w, slot)
 }
 
-// awaitReady waits until a node says that it is.
+// awaitReady waits until a node's /readyz succeeds.
 func awaitReady(w *testcluster.Cluster, slot string) {
 	w.T.Helper()
 	said := ""

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestRollingUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade the nodes", with processes and commands:
-// three nodes move from one measurement to the next, one of them forgotten at first, while an app asks for its key.
+// TestRollingUpdate follows "Upgrade the nodes" in docs/how-to/upgrading.md. Three nodes are updated to a new build, one of them only after
+// the old build is revoked. An app must get its key throughout.
 func TestRollingUpdate(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -27,7 +27,7 @@ func TestRollingUpdate(t *testing.T) {
 	next := constraintOf(w, "2")
 	stopAsking := w.KeepDerivingKey(first)
 
-	// A build that the operators have not accepted stays outside. Once they have, one node after the other moves to it.
+	// The cluster refuses the new build until the operators allow it. Then b and a are updated.
 	setImageVersion(w, "b", "2")
 	checkNodeIsRefused(w, "b")
 	out := w.Claviger("cluster", "policy", "--sim", "world.json", "--add", next, "--key", "operator.key")
@@ -41,11 +41,11 @@ func TestRollingUpdate(t *testing.T) {
 	w.StartNode("a")
 	w.AwaitVoters(3)
 
-	// c was forgotten: its node leaves by itself, and does not come back as it was.
+	// Revoke the old build while c still runs it. That node must exit, and cannot rejoin until it is updated.
 	w.Claviger("cluster", "policy", "--sim", "world.json", "--remove", before[0], "--key", "operator.key")
 	<-w.Nodes["c"].Done()
 	if code, log := w.Nodes["c"].Cmd.ProcessState.ExitCode(), w.Nodes["c"].Tail(); code != 3 || !strings.Contains(log, "the node policy no longer accepts this code") {
-		t.Errorf("the node of the old build ended with exit code %d:\n%s", code, log)
+		t.Errorf("the node with the revoked build exited with code %d, want 3 and the reason:\n%s", code, log)
 	}
 	checkNodeIsRefused(w, "c")
 	setImageVersion(w, "c", "2")
@@ -55,7 +55,7 @@ func TestRollingUpdate(t *testing.T) {
 	asked := stopAsking()
 	t.Logf("an app asked %d times meanwhile, and always got its key", asked)
 	if now := w.NodePolicy(); asked < 5 || len(now) != 1 || now[0] != next {
-		t.Errorf("asked %d times; the policy in force is %q, want %q", asked, now, next)
+		t.Errorf("the app made %d requests and the node policy is %q, want at least 5 and only %q", asked, now, next)
 	}
 	if again := w.DeriveKey("server"); again != first {
 		t.Error("the key changed with the build of the nodes")
@@ -79,7 +79,7 @@ func setImageVersion(w *testcluster.Cluster, slot, version string) {
 	}
 }
 
-// checkNodeIsRefused starts a node in the place of the one that ran, and wants every member to refuse its code.
+// checkNodeIsRefused restarts a node, and expects it to exit because the node policy does not allow its build.
 func checkNodeIsRefused(w *testcluster.Cluster, slot string) {
 	w.T.Helper()
 	w.StopNode(slot)
@@ -88,7 +88,7 @@ func checkNodeIsRefused(w *testcluster.Cluster, slot string) {
 	}
 }
 
-// constraintOf is what the operators write for a version of the node's image. On hardware it comes from a build of their own.
+// constraintOf returns the constraint for a version of the node's image. On hardware, operators get it from their own build.
 func constraintOf(w *testcluster.Cluster, version string) string {
 	w.T.Helper()
 	var q struct{ Constraint string }

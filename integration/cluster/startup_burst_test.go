@@ -37,10 +37,10 @@ var (
 // enclaveThreads is how many threads an EGo enclave has for Go: when all are busy, further work waits for one of them.
 const enclaveThreads = 30
 
-// TestStartupBurst lets many apps, each on a machine of its own, ask a cluster for a key within a second, while strangers
-// connect to every listener and show nothing. Every app gets its key, and no node needs more threads than an enclave has.
+// TestStartupBurst lets many apps, each on its own machine, request a key within one second, while idle unauthenticated connections occupy
+// the nodes' listeners. Every app must get its key, and no node may need more threads than an enclave has.
 //
-//	go test ./integration/cluster -run TestStartupBurst -v -args -crowd.apps=1000 -crowd.strangers=0 -crowd.quote=1020ms
+//	CLAVIGER_TEST_ALL=1 go test ./integration/cluster -run TestStartupBurst -v -args -crowd.apps=1000 -crowd.strangers=0 -crowd.quote=1020ms
 func TestStartupBurst(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -61,7 +61,7 @@ func TestStartupBurst(t *testing.T) {
 	took, errs := make([]time.Duration, len(apps)), make([]error, len(apps))
 	for i, app := range apps {
 		wg.Go(func() {
-			time.Sleep(time.Duration(i) * time.Second / time.Duration(len(apps))) // the crowd's pace, nothing waits for it
+			time.Sleep(time.Duration(i) * time.Second / time.Duration(len(apps))) // spreads the requests over one second
 			start := time.Now()
 			_, _, errs[i] = app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256"})
 			took[i] = time.Since(start)
@@ -72,7 +72,7 @@ func TestStartupBurst(t *testing.T) {
 	for i, err := range errs {
 		if err != nil {
 			failed++
-			t.Errorf("app %d: %v", i, err)
+			t.Errorf("app %d did not get its key: %v", i, err)
 		}
 	}
 	slices.Sort(took)
@@ -103,7 +103,7 @@ func addSimSetting(w *testcluster.Cluster, slot, line string) {
 	}
 }
 
-// countThreads counts the threads of every node. Go keeps those that it has made, so this is the most that it had at a time.
+// countThreads returns the number of threads of each node. Go keeps idle threads, so this is also the peak.
 func countThreads(w *testcluster.Cluster) map[string]int {
 	w.T.Helper()
 	out := map[string]int{}
@@ -160,8 +160,8 @@ func newAppClients(w *testcluster.Cluster, n int) []*client.Client {
 	return apps
 }
 
-// openIdleConnections opens up to n connections to every listener of every node, half of them silent, half of them through TLS without
-// evidence, and returns how many there are. They stay until the test ends.
+// openIdleConnections opens up to n connections, spread over the peer and API listeners of all nodes, and returns their number. Half stay
+// silent, and half start TLS without evidence. They stay open until the test ends.
 func openIdleConnections(w *testcluster.Cluster, n int) int {
 	w.T.Helper()
 	var addresses []string
@@ -174,14 +174,14 @@ func openIdleConnections(w *testcluster.Cluster, n int) int {
 	for i := range n {
 		conn, err := net.Dial("tcp", addresses[i%len(addresses)])
 		if err != nil {
-			continue // turned away, as it may be
+			continue // the node may refuse it
 		}
 		made++
 		w.T.Cleanup(func() { conn.Close() })
 		if i/len(addresses)%2 == 0 {
 			go func() {
 				hello := tls.Client(conn, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"claviger/2", "claviger/1"}})
-				_ = hello.HandshakeContext(w.T.Context()) // whatever becomes of it
+				_ = hello.HandshakeContext(w.T.Context()) // the result does not matter
 			}()
 		}
 	}
