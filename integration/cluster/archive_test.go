@@ -93,7 +93,8 @@ func awaitFailingNodes(w *testcluster.Cluster, n int, slots ...string) {
 		said := map[string]string{}
 		for _, slot := range slots {
 			code, body := queryReadiness(w, slot)
-			if said[slot] = body; code == http.StatusServiceUnavailable && strings.Contains(body, "keeps its roots") && !slices.Contains(failed, slot) {
+			said[slot] = body
+			if code == http.StatusServiceUnavailable && strings.Contains(body, "keeps its roots") && !slices.Contains(failed, slot) {
 				failed = append(failed, slot)
 			}
 		}

@@ -74,7 +74,8 @@ func checkWithoutQuorum(t *testing.T, w *testcluster.Cluster) {
 		}
 	}
 	r := w.Run(testcluster.DeriveArgs("laptop", "--timeout", "3s")...)
-	if r.Code != 1 || r.Stdout != "" || !strings.Contains(r.Stderr, "no quorum") && !strings.Contains(r.Stderr, "too few nodes") {
+	explained := strings.Contains(r.Stderr, "no quorum") || strings.Contains(r.Stderr, "too few nodes")
+	if r.Code != 1 || r.Stdout != "" || !explained {
 		t.Errorf("derive a key without a quorum: exit code %d, stdout %q, stderr %s; want 1, no key and the reason", r.Code, r.Stdout, r.Stderr)
 	}
 	if code := w.Nodes[left].Stop(t); code != 0 {

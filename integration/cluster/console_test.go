@@ -109,7 +109,8 @@ func TestConsoleInAnOutage(t *testing.T) {
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("chromium is not installed")
 	}
-	database, w := postgrestest.Start(t), testcluster.New(t)
+	database := postgrestest.Start(t)
+	w := testcluster.New(t)
 	for _, flags := range [][]string{{"a", "--genesis"}, {"b"}, {"c"}} {
 		w.StartNode(flags[0], flags[1:]...)
 	}

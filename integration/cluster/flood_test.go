@@ -196,7 +196,8 @@ func getAll(web *http.Client, url string) error {
 		return err
 	}
 	defer res.Body.Close()
-	if _, err = io.Copy(io.Discard, res.Body); res.StatusCode != http.StatusOK {
+	_, err = io.Copy(io.Discard, res.Body)
+	if res.StatusCode != http.StatusOK {
 		return errors.New(res.Status)
 	}
 	return err
@@ -276,7 +277,8 @@ func handshake(t *testing.T, c client.Config) func(net.Conn) (net.Conn, error) {
 // checkAuditor asks for a full page of leaves on all streams of a connection. That is honest load, so no request may fail.
 func checkAuditor(t *testing.T, c client.Config) {
 	t.Helper()
-	wrap, dials := handshake(t, c), new(atomic.Int64)
+	wrap := handshake(t, c)
+	dials := new(atomic.Int64)
 	web := &http.Client{Transport: ratls.DialFunc(func(_ context.Context, network, address string) (*ratls.Conn, error) {
 		dials.Add(1)
 		conn, err := net.Dial(network, address)
@@ -307,7 +309,8 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := testcluster.New(t)
 	w.AddressSpace = floodSpace
-	file, public := filepath.Join(w.Dir, "a.yaml"), fmt.Sprintf("127.0.0.1:%d", testcluster.ReservePorts(t)+1)
+	file := filepath.Join(w.Dir, "a.yaml")
+	public := fmt.Sprintf("127.0.0.1:%d", testcluster.ReservePorts(t)+1)
 	raw, err := os.ReadFile(file)
 	if err == nil {
 		err = os.WriteFile(file, []byte(texttest.ReplaceOnce(t, string(raw), "  admin: ", "  public: "+public+"\n  admin: ")), 0o600)
@@ -316,7 +319,8 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.StartNode("a", "--genesis")
-	app, anybody := newAppClients(w, 1)[0], configWithoutEvidence(w)
+	app := newAppClients(w, 1)[0]
+	anybody := configWithoutEvidence(w)
 	key := func() error {
 		_, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256"})
 		return err
@@ -358,7 +362,8 @@ func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	w := testcluster.New(t)
 	w.StartNode("a", "--genesis")
 	const most = (80 + 128 + 500) << 20 // idle memory, garbage and requests in flight, from docs/reference/limits.md
-	host, file := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.Dir, "fn.yaml")
+	host := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
+	file := filepath.Join(w.Dir, "fn.yaml")
 	w.DeployPasswordManager(t)
 	call := func() error {
 		if r := w.Run("claviger", "fn", "call", "--dir", "passwords", "--sim", "world.json", "list", `"my long token"`); r.Code != 0 {
@@ -390,7 +395,8 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 			for b.Loop() {
 				w := testcluster.New(b)
 				w.StartNode("a", "--genesis")
-				host, address := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml"), texttest.ReadSetting(b, filepath.Join(w.Dir, "fn.yaml"), "api: ")
+				host := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
+				address := texttest.ReadSetting(b, filepath.Join(w.Dir, "fn.yaml"), "api: ")
 				b.ReportMetric(residentPeak(b, host)/(1<<20), "start-MiB")
 				flood(b, kind.name, address, kind.wrap, kind.texts, getter(b, "http://"+address+"/v1/runtime"))
 				b.ReportMetric(residentPeak(b, host)/(1<<20), "peak-MiB")
@@ -429,7 +435,8 @@ func TestAppUnderUnauthenticatedFlood(t *testing.T) {
 		_, err := sender.Call(t.Context(), "orders", []byte("two chairs"))
 		return err
 	})
-	if t.Logf("heap and stacks: at most %d MB", peak/1e6); peak > floodMemory {
+	t.Logf("heap and stacks: at most %d MB", peak/1e6)
+	if peak > floodMemory {
 		t.Errorf("the peak of heap and stacks is too high, want at most %.0f MB", floodMemory/1e6)
 	}
 }

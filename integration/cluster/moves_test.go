@@ -159,7 +159,8 @@ func (w *writer) write() error {
 	err := w.store.Update(ctx, func(tx *persist.Tx) error {
 		return tx.Put([]byte("count"), strconv.AppendInt(nil, w.writes.Load()+1, 10))
 	})
-	if w.longest = max(w.longest, time.Since(begun)); err == nil {
+	w.longest = max(w.longest, time.Since(begun))
+	if err == nil {
 		w.writes.Add(1)
 	}
 	return err
@@ -172,7 +173,9 @@ func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c", "d", "e")
 	c.Claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
-	before, key, app := c.status(), c.DeriveKey("laptop"), c.writer()
+	before := c.status()
+	key := c.DeriveKey("laptop")
+	app := c.writer()
 	begun := time.Now()
 	for _, slot := range c.slots {
 		written := app.writes.Load()

@@ -53,8 +53,11 @@ func TestPrune(t *testing.T) {
 		}
 		r := pruneArchives(w, dir, "--idle", "0s", "--delete")
 		left := archivesIn(w, dir)
-		if r.Ended != 1 || !r.Deleted || len(left) != 1 || !slices.Contains(both, left[0]) || slices.Contains(ended[dir], left[0]) {
-			t.Errorf("%s: had %q, of which %q have ended; left are %q: %+v", dir, both, ended[dir], left, r)
+		if r.Ended != 1 || !r.Deleted {
+			t.Errorf("%s: prune with --delete: got %+v, want one ended archive deleted", dir, r)
+		}
+		if len(left) != 1 || !slices.Contains(both, left[0]) || slices.Contains(ended[dir], left[0]) {
+			t.Errorf("%s: the archives %q are left, want %q without the ended %q", dir, left, both, ended[dir])
 		}
 	}
 	if _, err := os.Stat(filepath.Join(link, "precious")); err != nil {
@@ -168,7 +171,8 @@ func recoverFrom(w *testcluster.Cluster, slot, archives string) {
 		w.T.Fatal(err)
 	}
 	w.Nodes[slot] = w.StartDaemon("the recovery waits", "clavigerd-sim", "--recover", slot+".yaml")
-	dir, known := "data/"+slot+"/recovery/", []string{"--root", "root.pem", "--cluster-id", cluster.ID}
+	dir := "data/" + slot + "/recovery/"
+	known := []string{"--root", "root.pem", "--cluster-id", cluster.ID}
 	returns := append([]string{"cluster", "recover", "return", "--request", dir + "recovery-request.json", "--genesis-policy"}, known...)
 	shares, err := filepath.Glob(filepath.Join(w.Dir, "data/a/shares/share-*.hex"))
 	if err != nil || len(shares) == 0 {
@@ -195,7 +199,8 @@ func awaitReady(w *testcluster.Cluster, slot string) {
 	said := ""
 	for limit := time.Now().Add(harness.Timeout); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
 		code, body := queryReadiness(w, slot)
-		if said = body; code == 200 {
+		said = body
+		if code == 200 {
 			return
 		}
 	}
