@@ -90,16 +90,16 @@ func awaitFailingNodes(w *testcluster.Cluster, n int, slots ...string) {
 	w.T.Helper()
 	var failed []string
 	for limit := time.Now().Add(harness.Timeout); len(failed) < n; time.Sleep(50 * time.Millisecond) {
-		said := map[string]string{}
+		responses := map[string]string{}
 		for _, slot := range slots {
 			code, body := queryReadiness(w, slot)
-			said[slot] = body
+			responses[slot] = body
 			if code == http.StatusServiceUnavailable && strings.Contains(body, "keeps its roots") && !slices.Contains(failed, slot) {
 				failed = append(failed, slot)
 			}
 		}
 		if time.Now().After(limit) {
-			w.T.Fatalf("%d nodes have failed, want %d: readyz says %v", len(failed), n, said)
+			w.T.Fatalf("%d nodes have failed, want %d: readyz says %v", len(failed), n, responses)
 		}
 		w.Run(testcluster.DeriveArgs("laptop", "--timeout", "2s")...) // makes the nodes write; the request may fail
 	}
@@ -114,7 +114,7 @@ func checkNodeSurvives(w *testcluster.Cluster, slot string) {
 		w.T.Errorf("the process of node %s is gone, and its roots with it: %v", slot, err)
 	}
 	if log := w.Nodes[slot].Tail(); !strings.Contains(log, "THE STORE HAS FAILED") || !strings.Contains(log, "archive/remote") {
-		w.T.Errorf("the log of node %s does not say why:\n%s", slot, log)
+		w.T.Errorf("the log of node %s does not report the failure of the remote archive:\n%s", slot, log)
 	}
 }
 

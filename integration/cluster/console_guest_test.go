@@ -59,28 +59,28 @@ func TestConsoleListsSecretsCertificatesAndHolders(t *testing.T) {
 			t.Skip(program + " is not installed")
 		}
 	}
-	looked := false
-	look := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	checked := false
+	checker := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		url, err := io.ReadAll(r.Body)
 		for _, width := range []int{390, 1280} {
 			if err == nil {
-				err = lookAtGuests(t, string(url), width)
+				err = checkGuestPage(t, string(url), width)
 			}
 		}
 		if err != nil {
 			t.Error(err)
 		}
-		looked = true
+		checked = true
 	}))
-	defer look.Close()
-	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", hostile, "LOOK", look.URL).Replace(guestConsoleScript))
-	if !looked {
+	defer checker.Close()
+	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", hostileMarkup, "LOOK", checker.URL).Replace(guestConsoleScript))
+	if !checked {
 		t.Error("the script did not trigger the check of the page")
 	}
 }
 
-// lookAtGuests opens the console in a window of this width, and checks its contents.
-func lookAtGuests(t *testing.T, url string, width int) error {
+// checkGuestPage opens the console in a window of this width, and checks its contents.
+func checkGuestPage(t *testing.T, url string, width int) error {
 	b, err := browsertest.Open(t.Context(), t)
 	if err == nil {
 		err = b.SetScreen(width, 900, "light")
@@ -113,7 +113,7 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 	for _, want := range []string{
 		"dbpassword secret, policy acme/shop", "certificate, policy acme/shop", "The policy has no such secret", "orders key holder, policy acme/shop",
 		`acme/shop secret "dbpassword", version 2`, `acme/shop secret "absent"`, // from the audit trail
-		"12 bytes", "deleted", "shop.acme.example", "12h", "disabled", "needed by program:orders", "unchanged", "1 of 1 must sign", "Moves left\n12", hostile,
+		"12 bytes", "deleted", "shop.acme.example", "12h", "disabled", "needed by program:orders", "unchanged", "1 of 1 must sign", "Moves left\n12", hostileMarkup,
 	} {
 		if !strings.Contains(page.Text, want) {
 			t.Errorf("the page does not show %q", want)

@@ -25,8 +25,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// hostile is an HTML injection that the tests put into names. The console must show it as text.
-const hostile = `<img src=x onerror=document.title=1>`
+// hostileMarkup is an HTML injection that the tests put into names. The console must show it as text.
+const hostileMarkup = `<img src=x onerror=document.title=1>`
 
 // consoleScript starts a cluster with a pending policy change, a function host and the console. The test replaces NAME with an approver's
 // name, OTHERS with more flags, and LOOK with the URL of a test server. The script posts the console's URL to that server, which checks the
@@ -79,24 +79,24 @@ func TestConsole(t *testing.T) {
 	save := os.Getenv("CLAVIGER_SCREENSHOT") // for docs/how-to/monitoring.md
 	other := httptest.NewServer(http.HandlerFunc(hostileHost))
 	defer other.Close()
-	looked := false
-	look := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	checked := false
+	checker := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		url, err := io.ReadAll(r.Body)
 		if err == nil {
-			err = lookAtConsole(r.Context(), t, string(url), save)
+			err = checkConsolePage(r.Context(), t, string(url), save)
 		}
 		if err != nil {
 			t.Error(err)
 		}
-		looked = true
+		checked = true
 	}))
-	defer look.Close()
-	name, others := hostile, "--functions "+other.URL
+	defer checker.Close()
+	name, others := hostileMarkup, "--functions "+other.URL
 	if save != "" {
 		name, others = "alice", ""
 	}
-	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", name, "OTHERS", others, "LOOK", look.URL).Replace(consoleScript))
-	if !looked {
+	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", name, "OTHERS", others, "LOOK", checker.URL).Replace(consoleScript))
+	if !checked {
 		t.Error("the script did not trigger the check of the page")
 	}
 }
@@ -136,8 +136,8 @@ func TestConsoleInAnOutage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// until waits until the page shows at most one cause, and that cause or the summary contains all these texts.
-	until := func(texts ...string) {
+	// awaitCause waits until the page shows at most one cause, and that cause or the summary contains all these texts.
+	awaitCause := func(texts ...string) {
 		t.Helper()
 		wanted, err := json.Marshal(texts)
 		if err == nil {
@@ -153,12 +153,12 @@ func TestConsoleInAnOutage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	until("Healthy. No pending actions.")
+	awaitCause("Healthy. No pending actions.")
 	database.Stop(t)
-	until("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
+	awaitCause("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
 	w.Nodes["b"].Kill()
 	w.Nodes["c"].Kill()
-	until("The cluster has lost its quorum.", "No answer from b, c.", "function host "+admin, "claviger cluster status")
+	awaitCause("The cluster has lost its quorum.", "No answer from b, c.", "function host "+admin, "claviger cluster status")
 	if dir := os.Getenv("CLAVIGER_SCREENSHOTS"); dir != "" {
 		_ = b.SaveScreenshot(filepath.Join(dir, "outage.png"))
 	}
@@ -222,10 +222,10 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 func hostileHost(w http.ResponseWriter, _ *http.Request) {
 	long := strings.Repeat("w", 300)
 	_ = json.NewEncoder(w).Encode(functions.Status{
-		Now: time.Now(), Reason: "reason " + hostile + long, Missing: "missing " + hostile, Release: long, Address: "javascript:alert(1)",
-		Calls: functions.CallStatus{Outcomes: map[string]int{"outcome " + hostile: 3}, Longest: []functions.RunningCall{{Project: long, Function: "function " + hostile, Millis: 1e9}}},
+		Now: time.Now(), Reason: "reason " + hostileMarkup + long, Missing: "missing " + hostileMarkup, Release: long, Address: "javascript:alert(1)",
+		Calls: functions.CallStatus{Outcomes: map[string]int{"outcome " + hostileMarkup: 3}, Longest: []functions.RunningCall{{Project: long, Function: "function " + hostileMarkup, Millis: 1e9}}},
 		Projects: []functions.ProjectStatus{
-			{ID: "id " + hostile, Calls: 3, Refused: 3, Refusal: functions.Code("refusal " + hostile), RefusedAt: time.Now()}, {ID: "constructor"}, {ID: "__proto__"},
+			{ID: "id " + hostileMarkup, Calls: 3, Refused: 3, Refusal: functions.Code("refusal " + hostileMarkup), RefusedAt: time.Now()}, {ID: "constructor"}, {ID: "__proto__"},
 		},
 	})
 }
@@ -246,8 +246,8 @@ const visitViews = `(async () => {
 	return { ...page, images: document.images.length, title: document.title };
 })()`
 
-// lookAtConsole checks the page at two phone sizes and one desktop size. If save is not empty, it writes a screenshot to that file.
-func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
+// checkConsolePage checks the page at two phone sizes and one desktop size. If save is not empty, it writes a screenshot to that file.
+func checkConsolePage(ctx context.Context, t *testing.T, url, save string) error {
 	b, err := browsertest.Open(ctx, t)
 	if err != nil {
 		return err
@@ -280,7 +280,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 			"Refused build: C:", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
 			"A change to the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
 		if save == "" {
-			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 hosts are ready", "__proto__")
+			want = append(want, hostileMarkup, `says: "reason `+hostileMarkup, "missing "+hostileMarkup, "outcome "+hostileMarkup, "function "+hostileMarkup, "id "+hostileMarkup, "refusal "+hostileMarkup, "1 of 2 hosts are ready", "__proto__")
 		}
 		for _, w := range want {
 			if !strings.Contains(page.Text, w) {

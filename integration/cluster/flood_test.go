@@ -54,16 +54,16 @@ const (
 
 var bigEndian = encoding.BigEndian
 
-// flood opens floodConns connections from 127.0.0.2. Each performs the handshake wrap, unless that is nil, sends one of the payloads, and
+// floodListener opens floodConns connections from 127.0.0.2. Each performs the handshake wrap, unless that is nil, sends one of the payloads, and
 // reads nothing. Meanwhile, and for three more seconds, honest is called in a loop and must not fail.
-func flood(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, error), texts [][]byte, honest func() error) {
+func floodListener(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, error), payloads [][]byte, honest func() error) {
 	t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, Timeout: harness.Timeout}
 	conns := make([]net.Conn, floodConns)
 	var begun, connected atomic.Int64
-	var strangers sync.WaitGroup
+	var flooders sync.WaitGroup
 	for range 8 {
-		strangers.Go(func() {
+		flooders.Go(func() {
 			for n := begun.Add(1) - 1; n < floodConns; n = begun.Add(1) - 1 {
 				c, err := dialer.Dial("tcp", address)
 				if err != nil {
@@ -78,26 +78,26 @@ func flood(t testing.TB, what, address string, wrap func(net.Conn) (net.Conn, er
 				}
 				connected.Add(1)
 				_ = c.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
-				_, _ = c.Write(texts[int(n)%len(texts)]) // the server may hang up, or stop reading
+				_, _ = c.Write(payloads[int(n)%len(payloads)]) // the server may hang up, or stop reading
 			}
 		})
 	}
 	var over atomic.Bool
-	go func() { strangers.Wait(); time.AfterFunc(3*time.Second, func() { over.Store(true) }) }()
+	go func() { flooders.Wait(); time.AfterFunc(3*time.Second, func() { over.Store(true) }) }()
 	var times []time.Duration
 	var failed error
 	for start := time.Now(); !over.Load() && failed == nil; start = time.Now() {
 		failed = honest()
 		times = append(times, time.Since(start))
 	}
-	strangers.Wait()
+	flooders.Wait()
 	for _, c := range conns {
 		if c != nil {
 			c.Close()
 		}
 	}
 	slices.Sort(times)
-	t.Logf("%s, beside %d strangers: %d honest requests, median %v, p99 %v", what, connected.Load(), len(times), times[len(times)/2], times[len(times)*99/100])
+	t.Logf("%s, beside %d unauthenticated connections: %d honest requests, median %v, p99 %v", what, connected.Load(), len(times), times[len(times)/2], times[len(times)*99/100])
 	if failed != nil || connected.Load() < floodConns*9/10 {
 		t.Fatalf("%s: want nearly %d flooding connections, and no error of the honest client: %v", what, floodConns, failed)
 	}
@@ -122,8 +122,8 @@ func checkPeak(t *testing.T, p *processtest.Process, most float64) {
 	}
 }
 
-// plainAbuses returns payloads that tie up an HTTP/1 server: nothing at all, unfinished headers, partial bodies, and pipelined requests.
-func plainAbuses(get, post string) [][]byte {
+// httpFloodPayloads returns payloads that tie up an HTTP/1 server: nothing at all, unfinished headers, partial bodies, and pipelined requests.
+func httpFloodPayloads(get, post string) [][]byte {
 	header := []byte("GET / HTTP/1.1\r\nHost: a\r\n")
 	for i := int64(36 * 36); len(header) < 32<<10; i++ {
 		header = append(strconv.AppendInt(header, i, 36), ":\n"...)
@@ -146,8 +146,8 @@ func upgradeToFrames(c net.Conn) (net.Conn, error) {
 	return c, err
 }
 
-// frameAbuses is like plainAbuses, for calls in frames.
-func frameAbuses() [][]byte {
+// frameFloodPayloads is like httpFloodPayloads, for calls in frames.
+func frameFloodPayloads() [][]byte {
 	const kindCall = 7
 	whole := func(size int) []byte { return exchange.AppendFrame(nil, kindCall, 1, make([]byte, size)) }
 	var unread []byte
@@ -183,8 +183,8 @@ func stalledStreams(method, path string, body int) []byte {
 	return out
 }
 
-// getter returns a function that fetches the URL as an honest client.
-func getter(t testing.TB, url string) func() error {
+// newGetter returns a function that fetches the URL as an honest client.
+func newGetter(t testing.TB, url string) func() error {
 	web := &http.Client{Transport: &http.Transport{}, Timeout: harness.Timeout}
 	t.Cleanup(web.CloseIdleConnections)
 	return func() error { return getAll(web, url) }
@@ -214,18 +214,18 @@ func checkBalancer(t *testing.T, address, path string) {
 		}
 		defer c.Close()
 		pool = append(pool, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)))
-		if err := askOn(pool[len(pool)-1], path); err != nil {
+		if err := getOnConnection(pool[len(pool)-1], path); err != nil {
 			t.Fatalf("connection %d of a load balancer to %s: %v", len(pool), path, err)
 		}
 	}
 	for i, c := range pool {
-		if err := askOn(c, path); err != nil {
+		if err := getOnConnection(c, path); err != nil {
 			t.Fatalf("connection %d of a load balancer to %s, again: %v", i+1, path, err)
 		}
 	}
 }
 
-func askOn(c *bufio.ReadWriter, path string) error {
+func getOnConnection(c *bufio.ReadWriter, path string) error {
 	fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n", path)
 	if err := c.Flush(); err != nil {
 		return err
@@ -254,8 +254,8 @@ func configWithoutEvidence(w *testcluster.Cluster) client.Config {
 	return client.Config{ClusterID: id, Root: world.Root(), Endpoints: []string{texttest.ReadSetting(w.T, filepath.Join(w.Dir, "a.yaml"), "api: ")}}
 }
 
-// handshake returns a function that performs the attested TLS handshake, in which only the node presents evidence.
-func handshake(t *testing.T, c client.Config) func(net.Conn) (net.Conn, error) {
+// newHandshake returns a function that performs the attested TLS handshake, in which only the node presents evidence.
+func newHandshake(t *testing.T, c client.Config) func(net.Conn) (net.Conn, error) {
 	verifier, err := attest.NewVerifier(attest.Config{Root: c.Root})
 	if err != nil {
 		t.Fatal(err)
@@ -277,7 +277,7 @@ func handshake(t *testing.T, c client.Config) func(net.Conn) (net.Conn, error) {
 // checkAuditor asks for a full page of leaves on all streams of a connection. That is honest load, so no request may fail.
 func checkAuditor(t *testing.T, c client.Config) {
 	t.Helper()
-	wrap := handshake(t, c)
+	wrap := newHandshake(t, c)
 	dials := new(atomic.Int64)
 	web := &http.Client{Transport: ratls.DialFunc(func(_ context.Context, network, address string) (*ratls.Conn, error) {
 		dials.Add(1)
@@ -320,7 +320,7 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	}
 	w.StartNode("a", "--genesis")
 	app := newAppClients(w, 1)[0]
-	anybody := configWithoutEvidence(w)
+	anonymous := configWithoutEvidence(w)
 	key := func() error {
 		_, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256"})
 		return err
@@ -333,24 +333,24 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	if err := fill.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	checkAuditor(t, anybody)
+	checkAuditor(t, anonymous)
 	checkPeak(t, w.Nodes["a"], floodMemory)
 
 	const leaves, statements = "/v1/log/leaves/0", "/v1/admin/statements"
 	longFrame := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\xff\xff\xff\x01\x04\x00\x00\x00\x01"), make([]byte, 1<<20)...)
-	flood(t, "API", anybody.Endpoints[0], handshake(t, anybody), append(plainAbuses(leaves, statements), longFrame,
+	floodListener(t, "API", anonymous.Endpoints[0], newHandshake(t, anonymous), append(httpFloodPayloads(leaves, statements), longFrame,
 		stalledStreams("GET", leaves, 0), stalledStreams("GET", "/nothing", 0), stalledStreams("POST", statements, 512)), key)
 	checkPeak(t, w.Nodes["a"], floodMemory)
 	for _, l := range []struct{ name, address, get, post, honest string }{
 		{"admin", texttest.ReadSetting(t, file, "admin: "), "/metrics", "/metrics", "/healthz"},
 		{"public", public, leaves, "/v1/keys/public", "/v1/openapi.json"},
 	} {
-		get := getter(t, "http://"+l.address+l.honest)
+		get := newGetter(t, "http://"+l.address+l.honest)
 		if err := get(); err != nil {
 			t.Fatal(err)
 		}
 		checkBalancer(t, l.address, l.honest)
-		flood(t, l.name, l.address, nil, plainAbuses(l.get, l.post), func() error { return errors.Join(key(), get()) })
+		floodListener(t, l.name, l.address, nil, httpFloodPayloads(l.get, l.post), func() error { return errors.Join(key(), get()) })
 		checkPeak(t, w.Nodes["a"], floodMemory)
 	}
 }
@@ -375,11 +375,11 @@ func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	address, admin := texttest.ReadSetting(t, file, "api: "), texttest.ReadSetting(t, file, "admin: ")
 	checkBalancer(t, address, "/v1/runtime")
 	checkBalancer(t, admin, "/healthz")
-	flood(t, "API", address, nil, plainAbuses("/v1/runtime/key", "/v1/orders"), call)
+	floodListener(t, "API", address, nil, httpFloodPayloads("/v1/runtime/key", "/v1/orders"), call)
 	checkPeak(t, host, most)
-	flood(t, "frames", address, upgradeToFrames, frameAbuses(), call)
+	floodListener(t, "frames", address, upgradeToFrames, frameFloodPayloads(), call)
 	checkPeak(t, host, most)
-	flood(t, "admin", admin, nil, plainAbuses("/metrics", "/metrics"), getter(t, "http://"+admin+"/readyz"))
+	floodListener(t, "admin", admin, nil, httpFloodPayloads("/metrics", "/metrics"), newGetter(t, "http://"+admin+"/readyz"))
 	checkPeak(t, host, most)
 }
 
@@ -390,7 +390,7 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 		name  string
 		wrap  func(net.Conn) (net.Conn, error)
 		texts [][]byte
-	}{{"http", nil, plainAbuses("/v1/runtime/key", "/v1/orders")}, {"frames", upgradeToFrames, frameAbuses()}} {
+	}{{"http", nil, httpFloodPayloads("/v1/runtime/key", "/v1/orders")}, {"frames", upgradeToFrames, frameFloodPayloads()}} {
 		b.Run(kind.name, func(b *testing.B) {
 			for b.Loop() {
 				w := testcluster.New(b)
@@ -398,7 +398,7 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 				host := w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
 				address := texttest.ReadSetting(b, filepath.Join(w.Dir, "fn.yaml"), "api: ")
 				b.ReportMetric(residentPeak(b, host)/(1<<20), "start-MiB")
-				flood(b, kind.name, address, kind.wrap, kind.texts, getter(b, "http://"+address+"/v1/runtime"))
+				floodListener(b, kind.name, address, kind.wrap, kind.texts, newGetter(b, "http://"+address+"/v1/runtime"))
 				b.ReportMetric(residentPeak(b, host)/(1<<20), "peak-MiB")
 			}
 		})
@@ -425,7 +425,7 @@ func TestAppUnderUnauthenticatedFlood(t *testing.T) {
 	address, sender := strings.TrimPrefix(running.App.URL, "http://"), running.Client()
 	checkBalancer(t, address, "/enclave/readyz")
 	var peak uint64
-	flood(t, "web host", address, nil, plainAbuses("/report", "/enclave/deliver"), func() error {
+	floodListener(t, "web host", address, nil, httpFloodPayloads("/report", "/enclave/deliver"), func() error {
 		var m runtime.MemStats
 		measuring.Lock()
 		runtime.GC()
@@ -466,7 +466,7 @@ func TestArchiveServerUnderUnauthenticatedFlood(t *testing.T) {
 	}
 	hello := append([]byte("claviger-archive/1\x00\x01\x01"), make([]byte, 31)...)
 	records := append(framing.AppendHead(nil, uint8(7), len(hello)), hello...)
-	flood(t, "archive", address, nil, [][]byte{nil, records[:9], records}, func() error {
+	floodListener(t, "archive", address, nil, [][]byte{nil, records[:9], records}, func() error {
 		_, err := remote.List(t.Context(), address, remote.Options{})
 		return errors.Join(err, live.Append([]byte("entry")), live.Sync())
 	})

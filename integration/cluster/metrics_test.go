@@ -51,7 +51,7 @@ func checkMetricsAreDocumented(w *testcluster.Cluster) {
 		}
 	}
 	if len(have) < 30 {
-		w.T.Errorf("only %d metrics", len(have))
+		w.T.Errorf("the nodes export %d metrics, want at least 30", len(have))
 	}
 }
 

@@ -30,8 +30,8 @@ import (
 // The tests in this file reschedule nodes as a cloud does: a node restarts on another machine, with an empty disk. The commands call that a
 // move. The operators authorise a number of moves in advance for a join key, so that they need not sign each one.
 
-// cloud is a cluster whose nodes have a join key.
-type cloud struct {
+// cloudCluster is a cluster whose nodes have a join key.
+type cloudCluster struct {
 	*testcluster.Cluster
 	slots   []string
 	base    int    // of the ports
@@ -39,79 +39,79 @@ type cloud struct {
 	starts  int
 }
 
-// newCloud bootstraps a cluster with no open slot left, so that a new machine can join only by a move.
-func newCloud(t *testing.T, slots ...string) *cloud {
+// newCloudCluster bootstraps a cluster with no open slot left, so that a new machine can join only by a move.
+func newCloudCluster(t *testing.T, slots ...string) *cloudCluster {
 	offsets := []int{301, 302} // 'sim init' also probes the ports of its function host
 	for i := range slots {
 		offsets = append(offsets, i+1, i+101, i+201)
 	}
 	base := harness.Ports(t, offsets...)
-	c := &cloud{Cluster: testcluster.NewEmpty(t), slots: slots, base: base}
+	c := &cloudCluster{Cluster: testcluster.NewEmpty(t), slots: slots, base: base}
 	c.Claviger("sim", "init", c.Dir, "--port", fmt.Sprint(base))
 	var made struct {
 		PublicKey string `json:"public_key"`
 	}
-	c.decode(&made, "cluster", "operator-key", "--out", "join.key")
+	c.runJSON(&made, "cluster", "operator-key", "--out", "join.key")
 	c.joinKey = made.PublicKey
-	c.write("a.yaml", strings.Replace(texttest.ReadFile(t, filepath.Join(c.Dir, "a.yaml")), "open_slots: 9", fmt.Sprint("open_slots: ", len(slots)-1), 1))
+	c.writeFile("a.yaml", strings.Replace(texttest.ReadFile(t, filepath.Join(c.Dir, "a.yaml")), "open_slots: 9", fmt.Sprint("open_slots: ", len(slots)-1), 1))
 	c.StartNode("a", "--genesis")
 	for _, slot := range slots[1:] {
-		c.place(slot, "join_key: join.key")
+		c.assignNewMachine(slot, "join_key: join.key")
 		c.StartNode(slot)
 	}
 	c.AwaitVoters(len(slots))
 	return c
 }
 
-func (c *cloud) write(name, text string) {
+func (c *cloudCluster) writeFile(name, text string) {
 	c.T.Helper()
 	if err := os.WriteFile(filepath.Join(c.Dir, name), []byte(text), 0o600); err != nil {
 		c.T.Fatal(err)
 	}
 }
 
-func (c *cloud) decode(v any, args ...string) {
+func (c *cloudCluster) runJSON(v any, args ...string) {
 	c.T.Helper()
 	if err := json.Unmarshal([]byte(c.Claviger(append(args, "--json")...)), v); err != nil {
 		c.T.Fatal(err)
 	}
 }
 
-func (c *cloud) status() (s api.Cluster) {
+func (c *cloudCluster) queryStatus() (s api.Cluster) {
 	c.T.Helper()
-	c.decode(&s, "cluster", "status", "--sim", "world.json")
+	c.runJSON(&s, "cluster", "status", "--sim", "world.json")
 	return s
 }
 
-func (c *cloud) address(slot string, offset int) string {
+func (c *cloudCluster) slotAddress(slot string, offset int) string {
 	return fmt.Sprint("127.0.0.1:", c.base+offset+1+slices.Index(c.slots, slot))
 }
 
-// place configures a slot for a new machine, and adds the lines in more. It returns the new data folder.
-func (c *cloud) place(slot, more string) string {
+// assignNewMachine configures a slot for a new machine, and adds the lines in more. It returns the new data folder.
+func (c *cloudCluster) assignNewMachine(slot, more string) string {
 	c.starts++
 	var join []string
 	for _, other := range c.slots {
 		if other != slot {
-			join = append(join, c.address(other, 0))
+			join = append(join, c.slotAddress(other, 0))
 		}
 	}
 	data := fmt.Sprint("data/vm-", c.starts)
-	c.write(slot+".yaml", fmt.Sprintf("slot: %s\nlisten: {peer: '%s', api: '%s', admin: '%s'}\ndata: %s\ncluster: cluster.json\njoin: [%s]\n%s\nsim: {world: world.json, machine: vm-%d}\n",
-		slot, c.address(slot, 0), c.address(slot, 100), c.address(slot, 200), data, strings.Join(join, ", "), more, c.starts))
+	c.writeFile(slot+".yaml", fmt.Sprintf("slot: %s\nlisten: {peer: '%s', api: '%s', admin: '%s'}\ndata: %s\ncluster: cluster.json\njoin: [%s]\n%s\nsim: {world: world.json, machine: vm-%d}\n",
+		slot, c.slotAddress(slot, 0), c.slotAddress(slot, 100), c.slotAddress(slot, 200), data, strings.Join(join, ", "), more, c.starts))
 	return data
 }
 
-// writer is an app that keeps incrementing a counter in a store with a rollback register. It never retries, so a failed write fails the
+// counterApp is an app that keeps incrementing a counter in a store with a rollback register. It never retries, so a failed write fails the
 // test.
-type writer struct {
+type counterApp struct {
 	store          *persist.Map
 	writes, failed atomic.Int64
 	longest        time.Duration // read after stop
 	stop           func()
 }
 
-func (c *cloud) writer() *writer {
+func (c *cloudCluster) startWriter() *counterApp {
 	t := c.T
 	must := func(err error) {
 		t.Helper()
@@ -135,7 +135,7 @@ func (c *cloud) writer() *writer {
 	must(err)
 	register, err := cluster.Register(constraint, "ledger")
 	must(err)
-	w := &writer{}
+	w := &counterApp{}
 	w.store, err = persist.OpenOrCreate(t.Context(), persist.Options{Files: persist.Dir(t.TempDir()), Name: "ledger", Key: key, Register: register})
 	must(err)
 	running, cancel := context.WithCancel(context.Background())
@@ -144,7 +144,7 @@ func (c *cloud) writer() *writer {
 	t.Cleanup(func() { w.stop(); w.store.Close() })
 	work.Go(func() {
 		for running.Err() == nil {
-			if err := w.write(); err != nil && w.failed.Add(1) == 1 {
+			if err := w.incrementCounter(); err != nil && w.failed.Add(1) == 1 {
 				t.Errorf("the first write that failed: %v", err)
 			}
 		}
@@ -152,7 +152,7 @@ func (c *cloud) writer() *writer {
 	return w
 }
 
-func (w *writer) write() error {
+func (w *counterApp) incrementCounter() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	begun := time.Now()
@@ -171,16 +171,16 @@ func (w *writer) write() error {
 func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	c := newCloud(t, "a", "b", "c", "d", "e")
+	c := newCloudCluster(t, "a", "b", "c", "d", "e")
 	c.Claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
-	before := c.status()
+	before := c.queryStatus()
 	key := c.DeriveKey("laptop")
-	app := c.writer()
+	app := c.startWriter()
 	begun := time.Now()
 	for _, slot := range c.slots {
 		written := app.writes.Load()
 		c.Nodes[slot].Kill()
-		c.place(slot, "join_key: join.key")
+		c.assignNewMachine(slot, "join_key: join.key")
 		c.StartNode(slot)
 		c.AwaitVoters(5)
 		if app.writes.Load() == written {
@@ -189,7 +189,7 @@ func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	}
 	took := time.Since(begun)
 	app.stop()
-	after := c.status()
+	after := c.queryStatus()
 	signatures := after.AdminSequence - before.AdminSequence
 	t.Logf("%d nodes moved in %v: %d writes, %d failed, the longest took %v; %d signatures after the first statement",
 		after.Moves.Count, took.Round(time.Second), app.writes.Load(), app.failed.Load(), app.longest.Round(time.Millisecond), signatures)
@@ -215,21 +215,21 @@ func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	c := newCloud(t, "a", "b", "c")
+	c := newCloudCluster(t, "a", "b", "c")
 	c.Claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
 	c.Claviger("sim", "quote", "--sim", "world.json", "--machine", "x", "--image", "x", "--out", "x.bin", "--root-out", "root.pem")
 	c.StopNode("b") // its archive stays, and opens only after the survivor has stopped
-	archives := []string{"data/vm-1", "data/vm-2", c.place("b", "join_key: join.key")}
+	archives := []string{"data/vm-1", "data/vm-2", c.assignNewMachine("b", "join_key: join.key")}
 	c.StartNode("b")
-	key, cluster := c.DeriveKey("laptop"), c.status().ClusterID
+	key, cluster := c.DeriveKey("laptop"), c.queryStatus().ClusterID
 	c.awaitNoLag()
 	c.Nodes["b"].Kill()
 	c.Nodes["c"].Kill()
 
-	c.place("b", "")
+	c.assignNewMachine("b", "")
 	waiting := c.StartDaemon("this node is waiting for admission", "clavigerd-sim", "b.yaml")
 	platform := regexp.MustCompile(`platform=([0-9a-f]{64})`).FindStringSubmatch(waiting.Tail())[1]
-	data := c.place("c", fmt.Sprintf("recovery: {survivors: ['%s'], archives: [%s]}", c.address("a", 0), strings.Join(archives, ", ")))
+	data := c.assignNewMachine("c", fmt.Sprintf("recovery: {survivors: ['%s'], archives: [%s]}", c.slotAddress("a", 0), strings.Join(archives, ", ")))
 	c.StartDaemon("recovery-report.json", "clavigerd-sim", "--recover", "c.yaml")
 	approve := []string{"cluster", "recover", "approve", "--root", "root.pem", "--report", data + "/recovery/recovery-report.json",
 		"--cluster-id", cluster.String(), "--source", "a", "--stopped", "a", "--destroyed", "all", "--machine", "b=" + platform}
@@ -240,28 +240,28 @@ func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	var read struct {
 		SHA256 string `json:"statement_sha256"`
 	}
-	c.decode(&read, approve...)
+	c.runJSON(&read, approve...)
 	c.Claviger(append(approve, "--statement", read.SHA256, "--key", "operator.key")...)
 
-	c.await("b is back", func() bool { return strings.Contains(waiting.Tail(), "msg=ready") })
+	c.waitFor("b is back", func() bool { return strings.Contains(waiting.Tail(), "msg=ready") })
 	c.Nodes["a"].Kill()
-	c.place("a", "join_key: join.key")
+	c.assignNewMachine("a", "join_key: join.key")
 	c.StartNode("a")
 	c.AwaitVoters(3)
-	if after := c.status(); after.Epoch != 2 || after.AdminSequence != 1 || after.Moves.Left != 18 || c.DeriveKey("laptop", "--generation", "1") != key {
+	if after := c.queryStatus(); after.Epoch != 2 || after.AdminSequence != 1 || after.Moves.Left != 18 || c.DeriveKey("laptop", "--generation", "1") != key {
 		t.Errorf("got epoch %d, %d statements and %d moves left; want 2, 1, 18 and an unchanged key", after.Epoch, after.AdminSequence, after.Moves.Left)
 	}
 }
 
 // awaitNoLag waits until no member is behind the leader.
-func (c *cloud) awaitNoLag() {
+func (c *cloudCluster) awaitNoLag() {
 	c.T.Helper()
-	c.await("no member is behind", func() bool {
-		return !slices.ContainsFunc(c.status().Members, func(m api.Member) bool { return m.Lag == nil || *m.Lag > 0 })
+	c.waitFor("no member is behind", func() bool {
+		return !slices.ContainsFunc(c.queryStatus().Members, func(m api.Member) bool { return m.Lag == nil || *m.Lag > 0 })
 	})
 }
 
-func (c *cloud) await(what string, done func() bool) {
+func (c *cloudCluster) waitFor(what string, done func() bool) {
 	c.T.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -277,7 +277,7 @@ func (c *cloud) await(what string, done func() bool) {
 func TestNewFirmwareInOneRound(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	c := newCloud(t, "a", "b", "c")
+	c := newCloudCluster(t, "a", "b", "c")
 	c.Claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
 	old, key := c.NodePolicy()[0], c.DeriveKey("laptop")
 	c.Claviger("sim", "firmware", "--sim", "world.json")
@@ -288,13 +288,13 @@ func TestNewFirmwareInOneRound(t *testing.T) {
 			t.Fatalf("%s has the old firmware, and the policy is %q", slot, now)
 		}
 		c.StopNode(slot)
-		c.place(slot, "join_key: join.key")
+		c.assignNewMachine(slot, "join_key: join.key")
 		c.StartNode(slot)
 		c.AwaitVoters(3)
 	}
-	c.await("the old firmware ends", func() bool { return slices.Equal(c.NodePolicy(), []string{next}) })
+	c.waitFor("the old firmware ends", func() bool { return slices.Equal(c.NodePolicy(), []string{next}) })
 	// The operators have signed twice, and the automatic removal takes a sequence number too.
-	if after := c.status(); after.AdminSequence != 3 || c.DeriveKey("laptop") != key {
+	if after := c.queryStatus(); after.AdminSequence != 3 || c.DeriveKey("laptop") != key {
 		t.Errorf("the sequence number is %d, want 3 and an unchanged key", after.AdminSequence)
 	}
 }

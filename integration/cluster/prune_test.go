@@ -41,7 +41,7 @@ func TestPrune(t *testing.T) {
 		w.StartNode(slot)
 		w.AwaitVoters(3)
 	}
-	link := plantDecoys(w, stores[0])
+	link := addDecoyLink(w, stores[0])
 
 	for _, dir := range stores {
 		both := archivesIn(w, dir)
@@ -63,7 +63,7 @@ func TestPrune(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(link, "precious")); err != nil {
 		t.Errorf("want the file behind the symbolic link to survive pruning: %v", err)
 	}
-	refuseToPrune(w)
+	checkPruneRefusals(w)
 
 	for _, slot := range []string{"a", "b", "c"} {
 		w.Nodes[slot].Kill()
@@ -79,7 +79,7 @@ func archivesIn(w *testcluster.Cluster, dir string) (ids []string) {
 	w.T.Helper()
 	names, err := remote.Directory{Root: filepath.Join(w.Dir, dir)}.List()
 	if err != nil || len(names) == 0 {
-		w.T.Fatalf("%s: %v, %v", dir, names, err)
+		w.T.Fatalf("list the archives in %s: got %v, %v; want at least one", dir, names, err)
 	}
 	for _, n := range names {
 		ids = append(ids, n.String())
@@ -87,8 +87,8 @@ func archivesIn(w *testcluster.Cluster, dir string) (ids []string) {
 	return ids
 }
 
-// plantDecoys adds a symbolic link that is named like an archive, and returns the directory that it points to. Pruning must not follow it.
-func plantDecoys(w *testcluster.Cluster, dir string) (target string) {
+// addDecoyLink adds a symbolic link that is named like an archive, and returns the directory that it points to. Pruning must not follow it.
+func addDecoyLink(w *testcluster.Cluster, dir string) (target string) {
 	w.T.Helper()
 	target = w.T.TempDir()
 	for _, err := range []error{
@@ -102,26 +102,26 @@ func plantDecoys(w *testcluster.Cluster, dir string) (target string) {
 	return target
 }
 
-// pruned is the JSON output of 'cluster prune'.
-type pruned struct {
+// pruneResult is the JSON output of 'cluster prune'.
+type pruneResult struct {
 	Archives []struct{ Server string }
 	Ended    int
 	Bytes    int64 `json:"ended_bytes"`
 	Deleted  bool
 }
 
-func pruneArchives(w *testcluster.Cluster, dir string, flags ...string) (p pruned) {
+func pruneArchives(w *testcluster.Cluster, dir string, flags ...string) (p pruneResult) {
 	w.T.Helper()
 	out := w.Claviger(append([]string{"cluster", "prune", dir, "--sim", "world.json", "--json"}, flags...)...)
 	if err := json.Unmarshal([]byte(out), &p); err != nil {
-		w.T.Fatalf("%v: %s", err, out)
+		w.T.Fatalf("decode the output of 'cluster prune': %v: %s", err, out)
 	}
 	return p
 }
 
-// refuseToPrune checks that pruning refuses another cluster's directory, a directory without archives, a negative idle time, and a cluster
+// checkPruneRefusals checks that pruning refuses another cluster's directory, a directory without archives, a negative idle time, and a cluster
 // below --min-epoch.
-func refuseToPrune(w *testcluster.Cluster) {
+func checkPruneRefusals(w *testcluster.Cluster) {
 	w.T.Helper()
 	other := filepath.Join(w.Dir, "other", strings.Repeat("7", 64))
 	if err := os.MkdirAll(other, 0o700); err != nil {
@@ -139,11 +139,11 @@ func refuseToPrune(w *testcluster.Cluster) {
 	} {
 		r := w.Run(append([]string{"claviger", "cluster", "prune", "--sim", "world.json", "--idle", "0s", "--delete", "--timeout", "5s"}, c.args...)...)
 		if r.Code != c.code || !strings.Contains(r.Stderr, c.says) {
-			w.T.Errorf("prune %v: exit code %d, %s", c.args, r.Code, r.Stderr)
+			w.T.Errorf("prune %v: exit code %d, want %d and %q: %s", c.args, r.Code, c.code, c.says, r.Stderr)
 		}
 	}
 	if _, err := os.Stat(other); err != nil {
-		w.T.Errorf("another cluster's archive: %v", err)
+		w.T.Errorf("want another cluster's archive to survive pruning: %v", err)
 	}
 }
 
@@ -196,13 +196,13 @@ func recoverFrom(w *testcluster.Cluster, slot, archives string) {
 // awaitReady waits until a node's /readyz succeeds.
 func awaitReady(w *testcluster.Cluster, slot string) {
 	w.T.Helper()
-	said := ""
+	lastResponse := ""
 	for limit := time.Now().Add(harness.Timeout); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
 		code, body := queryReadiness(w, slot)
-		said = body
+		lastResponse = body
 		if code == 200 {
 			return
 		}
 	}
-	w.T.Fatalf("node %s is not ready: %s\n%s", slot, said, w.Nodes[slot].Tail())
+	w.T.Fatalf("node %s is not ready: %s\n%s", slot, lastResponse, w.Nodes[slot].Tail())
 }

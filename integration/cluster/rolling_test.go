@@ -84,7 +84,7 @@ func checkNodeIsRefused(w *testcluster.Cluster, slot string) {
 	w.T.Helper()
 	w.StopNode(slot)
 	if r := w.Run("clavigerd-sim", slot+".yaml"); r.Code != 1 || !strings.Contains(r.Stderr, "the code is not allowed by the policy") {
-		w.T.Errorf("node %s, of code that is not accepted: exit code %d\n%s", slot, r.Code, r.Stderr)
+		w.T.Errorf("start node %s with a build that is not allowed: exit code %d, want 1 and the reason:\n%s", slot, r.Code, r.Stderr)
 	}
 }
 
@@ -94,7 +94,7 @@ func constraintOf(w *testcluster.Cluster, version string) string {
 	var q struct{ Constraint string }
 	out := w.Claviger("sim", "quote", "--json", "--sim", "world.json", "--machine", "builder", "--image", "clavigerd", "--kind", "tdx", "--image-version", version, "--out", "build.bin")
 	if err := json.Unmarshal([]byte(out), &q); err != nil || q.Constraint == "" {
-		w.T.Fatalf("%v: %s", err, out)
+		w.T.Fatalf("read the constraint from 'sim quote': %v: %s", err, out)
 	}
 	return q.Constraint
 }

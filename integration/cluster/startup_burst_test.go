@@ -29,9 +29,9 @@ import (
 )
 
 var (
-	crowdApps      = flag.Int("crowd.apps", 150, "apps that connect to the cluster within a second")
-	crowdStrangers = flag.Int("crowd.strangers", 150, "connections that show nothing, held open meanwhile")
-	crowdQuote     = flag.Duration("crowd.quote", 50*time.Millisecond, "how long the machines of nodes and apps take for a quote; a TDX guest needs 1s")
+	burstApps      = flag.Int("crowd.apps", 150, "apps that connect to the cluster within a second")
+	burstIdleConns = flag.Int("crowd.strangers", 150, "unauthenticated connections that are held open meanwhile")
+	burstQuoteTime = flag.Duration("crowd.quote", 50*time.Millisecond, "how long the machines of nodes and apps take for a quote; a TDX guest needs 1s")
 )
 
 // enclaveThreads is how many threads an EGo enclave has for Go: when all are busy, further work waits for one of them.
@@ -47,16 +47,16 @@ func TestStartupBurst(t *testing.T) {
 	w := testcluster.New(t)
 	w.Env = append(os.Environ(), fmt.Sprint("GOMAXPROCS=", threads.Running)) // as ego.Open sets it
 	for _, slot := range []string{"a", "b", "c"} {
-		addSimSetting(w, slot, fmt.Sprintf("quote_time: %v", *crowdQuote))
+		addSimSetting(w, slot, fmt.Sprintf("quote_time: %v", *burstQuoteTime))
 	}
 	start := time.Now()
 	w.StartNode("a", "--genesis")
 	w.StartNode("b")
 	w.StartNode("c")
-	t.Logf("with quotes of %v three nodes serve after %.1f s; threads: %v", *crowdQuote, time.Since(start).Seconds(), countThreads(w))
+	t.Logf("with quotes of %v three nodes serve after %.1f s; threads: %v", *burstQuoteTime, time.Since(start).Seconds(), countThreads(w))
 
-	strangers := openIdleConnections(w, *crowdStrangers)
-	apps := newAppClients(w, *crowdApps)
+	idle := openIdleConnections(w, *burstIdleConns)
+	apps := newAppClients(w, *burstApps)
 	var wg sync.WaitGroup
 	took, errs := make([]time.Duration, len(apps)), make([]error, len(apps))
 	for i, app := range apps {
@@ -77,8 +77,8 @@ func TestStartupBurst(t *testing.T) {
 	}
 	slices.Sort(took)
 	most := countThreads(w)
-	t.Logf("%d of %d apps got their key: p50 %.0f ms, p99 %.0f ms; %d strangers; threads: %v", len(apps)-failed, len(apps),
-		float64(took[len(took)/2].Microseconds())/1e3, float64(took[len(took)*99/100].Microseconds())/1e3, strangers, most)
+	t.Logf("%d of %d apps got their key: p50 %.0f ms, p99 %.0f ms; %d idle connections; threads: %v", len(apps)-failed, len(apps),
+		float64(took[len(took)/2].Microseconds())/1e3, float64(took[len(took)*99/100].Microseconds())/1e3, idle, most)
 	for slot, n := range most {
 		if n > enclaveThreads {
 			t.Errorf("node %s has %d threads; an enclave has %d", slot, n, enclaveThreads)
@@ -148,7 +148,7 @@ func newAppClients(w *testcluster.Cluster, n int) []*client.Client {
 	}
 	apps := make([]*client.Client, n)
 	for i := range apps {
-		evidence, err := workloadtest.NewAttester(world, fmt.Sprint("app-", i), workloadtest.OrdersImage, *crowdQuote)
+		evidence, err := workloadtest.NewAttester(world, fmt.Sprint("app-", i), workloadtest.OrdersImage, *burstQuoteTime)
 		if err != nil {
 			w.T.Fatal(err)
 		}
