@@ -111,7 +111,7 @@ func TestDaemonConfigurations(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	w := testcluster.New(t)
-	for _, tc := range []struct{ name, daemon, from, old, new, says string }{
+	for _, tc := range []struct{ name, daemon, from, old, new, wantError string }{
 		{"unknown key", "clavigerd-sim", "b.yaml", "slot: b", "slot: b\ncolour: red", "colour"},
 		{"duplicate key", "clavigerd-sim", "b.yaml", "slot: b", "slot: b\nslot: c", "slot"},
 		{"anchor", "clavigerd-sim", "b.yaml", "slot: b", "slot: &s b", "anchors"},
@@ -151,8 +151,8 @@ func TestDaemonConfigurations(t *testing.T) {
 				}
 			}
 			sub := &testcluster.Cluster{T: t, Dir: w.Dir}
-			if r := sub.Run(tc.daemon, file); r.Code != 2 || !strings.Contains(r.Stderr, tc.says) {
-				t.Errorf("exit code %d, want 2 and %q: %s", r.Code, tc.says, r.Stderr)
+			if r := sub.Run(tc.daemon, file); r.Code != 2 || !strings.Contains(r.Stderr, tc.wantError) {
+				t.Errorf("exit code %d, want 2 and %q: %s", r.Code, tc.wantError, r.Stderr)
 			}
 		})
 	}

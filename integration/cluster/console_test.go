@@ -195,16 +195,16 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer page.CloseClientConnections()
-	var says string
+	var notice string
 	err = errors.Join(b.Call("Page.enable", map[string]any{}, nil),
 		b.Call("Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `const later = setTimeout; window.setTimeout = (f, ms) => later(f, ms / 100)`}, nil),
 		b.Call("Page.navigate", map[string]any{"url": page.URL + "/#secret"}, nil),
 		b.Eval(`new Promise((done) => {
 			const look = () => document.getElementById('policies')?.dataset.old ? done(document.getElementById('policies').dataset.old) : setTimeout(look, 5000);
 			look();
-		})`, &says))
-	if err != nil || !strings.Contains(says, "may ask for your key") {
-		t.Errorf("the policies are marked with %q (error %v), want a hint about the key prompt", says, err)
+		})`, &notice))
+	if err != nil || !strings.Contains(notice, "may ask for your key") {
+		t.Errorf("the policies are marked with %q (error %v), want a hint about the key prompt", notice, err)
 	}
 	// When the command exits, the page must replace its last summary with "No answer".
 	gone.Store(true)

@@ -128,9 +128,9 @@ func checkPruneRefusals(w *testcluster.Cluster) {
 		w.T.Fatal(err)
 	}
 	for _, c := range []struct {
-		says string
-		code int
-		args []string
+		wantError string
+		code      int
+		args      []string
 	}{
 		{"belongs to this cluster", 2, []string{"other"}},
 		{"no archive in", 2, []string{"nothing"}},
@@ -138,8 +138,8 @@ func checkPruneRefusals(w *testcluster.Cluster) {
 		{"epoch", 1, []string{"data/a", "--min-epoch", "9"}},
 	} {
 		r := w.Run(append([]string{"claviger", "cluster", "prune", "--sim", "world.json", "--idle", "0s", "--delete", "--timeout", "5s"}, c.args...)...)
-		if r.Code != c.code || !strings.Contains(r.Stderr, c.says) {
-			w.T.Errorf("prune %v: exit code %d, want %d and %q: %s", c.args, r.Code, c.code, c.says, r.Stderr)
+		if r.Code != c.code || !strings.Contains(r.Stderr, c.wantError) {
+			w.T.Errorf("prune %v: exit code %d, want %d and %q: %s", c.args, r.Code, c.code, c.wantError, r.Stderr)
 		}
 	}
 	if _, err := os.Stat(other); err != nil {

@@ -127,9 +127,9 @@ func (n *monitoredSite) observeSite(t *testing.T) operatorView {
 	alerts := slices.DeleteFunc(prometheus.Data.Alerts, func(a prometheusAlert) bool { return a.Labels["alertname"] == "ClavigerDiskFillsUp" })
 	v := operatorView{alerts, console.Waits, map[string]string{}}
 	for name := range n.admin {
-		if says := n.getAdmin(name, "/readyz"); strings.HasPrefix(says, "not ready") {
-			v.notReady[name] = says
-		} else if says != "ready" {
+		if response := n.getAdmin(name, "/readyz"); strings.HasPrefix(response, "not ready") {
+			v.notReady[name] = response
+		} else if response != "ready" {
 			v.notReady[name] = noAnswer
 		}
 	}

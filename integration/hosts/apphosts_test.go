@@ -197,13 +197,13 @@ func (c *mailSender) wasAccepted(ctx context.Context, topic string) (bool, error
 
 // checkOutcomes compares the app's lists with the outcomes that the client saw. It waits up to a minute for workers to process queued messages.
 func (c *mailSender) checkOutcomes(t *testing.T) {
-	for topic, letters := range c.messages {
+	for topic, messages := range c.messages {
 		times := c.countProcessed(t, topic)
-		for late := time.Now().Add(time.Minute); time.Now().Before(late) && slices.ContainsFunc(letters, func(o outcome) bool { return o.done && times[o.number] == 0 }); {
+		for late := time.Now().Add(time.Minute); time.Now().Before(late) && slices.ContainsFunc(messages, func(o outcome) bool { return o.done && times[o.number] == 0 }); {
 			time.Sleep(100 * time.Millisecond)
 			times = c.countProcessed(t, topic)
 		}
-		for _, o := range letters {
+		for _, o := range messages {
 			if n := times[o.number]; o.isContradictedBy(n) {
 				t.Errorf("VIOLATION: a message on %s with the outcome %+v was processed %d times", topic, o, n)
 				c.wrongCounts++
@@ -316,7 +316,7 @@ func TestAppHostsAreKilled(t *testing.T) {
 		}
 		disorder, wrongCounts = disorder+c.disorder, wrongCounts+c.wrongCounts
 	}
-	t.Logf("%d instances, killed %d times, %s: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
+	t.Logf("%d instances, killed %d times, %s: messages %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
 		*hosts+1, site.kills.Load(), failovers, messages, failures, longest, disorder, wrongCounts)
 	if messages[topicImmediate] < 10 || messages[topicStreamed] < 10 || messages[topicQueued] < 10 || site.kills.Load() == 0 {
 		t.Error("too little activity: want at least 10 messages on each topic, and one killed instance")

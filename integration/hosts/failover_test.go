@@ -42,7 +42,7 @@ func startFailoverDatabase(t testing.TB) failoverDatabase {
 }
 
 // patroniFaults are the ways to make Patroni replace the primary. Each returns a function that brings the old primary back.
-var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgrestest.Member) (mend func()){
+var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgrestest.Member) (bringBack func()){
 	"kill": func(t testing.TB, _ *postgrestest.Patroni, primary *postgrestest.Member) func() {
 		primary.Kill(t)
 		return func() { primary.Boot(t) }

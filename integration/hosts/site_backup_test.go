@@ -53,7 +53,7 @@ func (s *daemonSite) restoreToNewServer(t *testing.T, file string) {
 	if err != nil || bytes.Contains(raw, []byte(databasePassword)) {
 		t.Fatalf("the backup has the password, or is not there: %v", err)
 	}
-	if said := s.runLogged(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
+	if output := s.runLogged(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(output, "must then be approved") {
 		t.Error("'backup check' does not warn that a restore must be approved")
 	}
 	s.runLogged(t, 2, "backup", "restore", file, s.store)
@@ -63,7 +63,7 @@ func (s *daemonSite) restoreToNewServer(t *testing.T, file string) {
 	s.store = withPassword(s.server.URL())
 	raw[len(raw)/3] ^= 1
 	s.WriteFile("damaged.backup", string(raw))
-	if said := s.runLogged(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(said, "damaged") {
+	if output := s.runLogged(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(output, "damaged") {
 		t.Error("'backup restore' does not report that the backup is damaged")
 	}
 	s.runLogged(t, 0, "backup", "restore", file, withPassword(s.server.Pooler(t))+"&default_query_exec_mode=cache_describe")
@@ -236,11 +236,11 @@ func TestBackupOfAppInstances(t *testing.T) {
 			count.Store(int64(n))
 		}
 	})
-	s.waitFor(t, "the first letters", func() bool { return count.Load() >= 3 })
+	s.waitFor(t, "the first messages", func() bool { return count.Load() >= 3 })
 	least := int(count.Load())
 	s.runLogged(t, 0, "backup", "create", "app-1", "monday.backup")
 	most := int(count.Load()) + 1
-	s.waitFor(t, "letters after the backup", func() bool { return int(count.Load()) > most })
+	s.waitFor(t, "messages after the backup", func() bool { return int(count.Load()) > most })
 	end()
 	writing.Wait()
 	for i, p := range old {

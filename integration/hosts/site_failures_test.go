@@ -127,17 +127,17 @@ func (s *daemonSite) testRestoredDatabase(t *testing.T) {
 	})
 	restore()
 	d := s.newOutageReport()
-	said := map[string]bool{}
+	callerErrors := map[string]bool{}
 	s.waitFor(t, "the refusal of the old state", func() bool {
 		err := add()
 		if err == nil {
 			t.Fatal("VIOLATION: data from the backup is served")
 		}
-		said[normalizeMessage(errorMessage(err))] = true
+		callerErrors[normalizeMessage(errorMessage(err))] = true
 		return strings.Contains(err.Error(), string(functions.CodeStorageRolledBack))
 	})
 	s.awaitMissing(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
-	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", formatSet(said), formatSet(d.ready), formatSet(d.alerts), formatSet(d.log))
+	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", formatSet(callerErrors), formatSet(d.ready), formatSet(d.alerts), formatSet(d.log))
 	// First accept the hosts' shared store, which records the version of each project. A project with its own rollback register needs a second
 	// command, below.
 	s.acceptRollback(t, s.getAdmin("fn-0", "/readyz"))

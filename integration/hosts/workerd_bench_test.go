@@ -64,7 +64,7 @@ const config :Workerd.Config = (
 );`
 
 // functionCaller is one client with its own connection. It calls a function with callArguments.
-type functionCaller func(scene string) (json.RawMessage, error)
+type functionCaller func(function string) (json.RawMessage, error)
 
 var callArguments = []byte(`["hello"]`)
 
@@ -82,20 +82,20 @@ func BenchmarkBesideWorkerd(b *testing.B) {
 	w := testcluster.New(b)
 	newTheirs, newOurs := startWorkerd(b, w, program), startClaviger(b, w)
 	for side, call := range map[string]functionCaller{"Claviger": newOurs(b), "workerd": newTheirs(b)} {
-		for _, c := range []struct{ scene, want string }{{"echo", `"hello"`}, {"write", "1"}, {"read", "1"}, {"compute", "97"}} {
-			if got, err := call(c.scene); err != nil || string(got) != c.want {
-				b.Fatalf("%s answers %s with %q, error %v; want %s", side, c.scene, got, err, c.want)
+		for _, c := range []struct{ function, want string }{{"echo", `"hello"`}, {"write", "1"}, {"read", "1"}, {"compute", "97"}} {
+			if got, err := call(c.function); err != nil || string(got) != c.want {
+				b.Fatalf("%s answers %s with %q, error %v; want %s", side, c.function, got, err, c.want)
 			}
 		}
 	}
-	for _, scene := range []string{"echo", "read", "write", "compute"} {
+	for _, function := range []string{"echo", "read", "write", "compute"} {
 		for _, callers := range []int{1, 16} {
-			b.Run(fmt.Sprintf("%s/%d", scene, callers), func(b *testing.B) {
+			b.Run(fmt.Sprintf("%s/%d", function, callers), func(b *testing.B) {
 				var ourCalls, theirCalls []func() error
 				for range callers {
 					ours, theirs := newOurs(b), newTheirs(b)
-					ourCalls = append(ourCalls, func() error { _, err := ours(scene); return err })
-					theirCalls = append(theirCalls, func() error { _, err := theirs(scene); return err })
+					ourCalls = append(ourCalls, func() error { _, err := ours(function); return err })
+					theirCalls = append(theirCalls, func() error { _, err := theirs(function); return err })
 				}
 				var ratios []float64
 				for b.Loop() {
@@ -136,8 +136,8 @@ func startClaviger(b *testing.B, w *testcluster.Cluster) (newCaller func(*testin
 	target := s.deployProject(b, "scenes", clavigerFunctions, functions.Settings{}).Target
 	return func(b *testing.B) functionCaller {
 		c := &functions.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target, Once: true}
-		return func(scene string) (json.RawMessage, error) {
-			result, err := c.Call(b.Context(), scene, callArguments)
+		return func(function string) (json.RawMessage, error) {
+			result, err := c.Call(b.Context(), function, callArguments)
 			return result.Value, err
 		}
 	}
@@ -166,8 +166,8 @@ func startWorkerd(b *testing.B, w *testcluster.Cluster, program string) (newCall
 	url := "http://" + listener.Addr().String() + "/"
 	return func(b *testing.B) functionCaller {
 		c := ownConnection(b)
-		return func(scene string) (value json.RawMessage, err error) {
-			err = workloadtest.Post(c, url+scene, callArguments, &value)
+		return func(function string) (value json.RawMessage, err error) {
+			err = workloadtest.Post(c, url+function, callArguments, &value)
 			return value, err
 		}
 	}

@@ -91,8 +91,8 @@ func (w *workload) wantDataRefused(swap func(*storeDriver) error, refusal string
 	if err == nil || !regexp.MustCompile(refusal).MatchString(err.Error()) {
 		return fmt.Errorf("want a refusal with %q, got: %v", refusal, err)
 	}
-	said := strings.TrimSpace(err.Error())
-	w.env.T.Logf("%s: %s", w.id, said[strings.LastIndexByte(said, '\n')+1:])
+	message := strings.TrimSpace(err.Error())
+	w.env.T.Logf("%s: %s", w.id, message[strings.LastIndexByte(message, '\n')+1:])
 	s.stopWith(syscall.SIGTERM)
 	s.data, s.database = data, database
 	return s.startWorkload()

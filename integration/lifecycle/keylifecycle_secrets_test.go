@@ -55,7 +55,7 @@ func (d *statelessDriver) restoreBackup(string, bool) error {
 
 func (d *statelessDriver) holderName() string { return d.workload.id }
 func (*statelessDriver) reencryptData(bool) error {
-	return errors.New("'key retire' names a user that needs no key")
+	return errors.New("'key retire' names a workload that needs no key")
 }
 
 // runScript runs a script in the directory that 'claviger run' has filled.
@@ -227,8 +227,8 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 		t.Helper()
 		env.requireNoError(keepTrying(func() error {
 			got, err := u.getSecrets(name)
-			if said := fmt.Sprint(got, err); !strings.Contains(said, text) {
-				return fmt.Errorf("%s gives %s, want %q", name, said, text)
+			if message := fmt.Sprint(got, err); !strings.Contains(message, text) {
+				return fmt.Errorf("%s gives %s, want %q", name, message, text)
 			}
 			return nil
 		}))

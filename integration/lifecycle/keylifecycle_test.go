@@ -218,7 +218,7 @@ func (env *lifecycleEnv) playWithoutPolicy(t *testing.T, events ...lifecycleEven
 		}
 		texts, err := w.readEntries()
 		if err == nil && !slices.Equal(texts, w.entries) {
-			return fmt.Errorf("it has %q, want %q", texts, w.entries)
+			return fmt.Errorf("read the entries %q, want %q", texts, w.entries)
 		}
 		return err
 	}
@@ -396,7 +396,7 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 		return w.verifyEntries()
 	})
 	env.requireNoError(late.verifyEntries())
-	t.Logf("%d users have opened the %d entries of %.7s", len(env.allWorkloads()), written, releaseWithoutHolds)
+	t.Logf("%d workloads have read the %d entries of %.7s", len(env.allWorkloads()), written, releaseWithoutHolds)
 	env.forEachWorkload(func(w *workload) error { return w.addEntry("after the update") })
 
 	env.createWorkloads(afterRecovery, policyKinds) // this policy was created before secrets existed

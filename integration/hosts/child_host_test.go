@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// This file has the code of the child processes that tests start as hosts. storehosts_test.go checks what they report.
+// This file has the code of the child processes that tests start as hosts. killed_hosts_test.go checks what they report.
 
 // hostConfig configures a child process. App, Functions or Stores selects its role. With none of them, it reads and writes random values for
 // TestHostsAreKilled.

@@ -55,12 +55,12 @@ func BenchmarkRegisters(b *testing.B) {
 	if err := cluster.File().Create(o.Cluster); err != nil {
 		b.Fatal(err)
 	}
-	for n, scene := range []struct{ hosts, stores int }{{1, 1}, {1, 100}, {4, 25}} {
-		b.Run(fmt.Sprintf("hosts=%d/stores=%d", scene.hosts, scene.hosts*scene.stores), func(b *testing.B) {
+	for n, size := range []struct{ hosts, stores int }{{1, 1}, {1, 100}, {4, 25}} {
+		b.Run(fmt.Sprintf("hosts=%d/stores=%d", size.hosts, size.hosts*size.stores), func(b *testing.B) {
 			o := o
-			o.Schema, o.Stores = fmt.Sprintf("bench_%d_%d", n, b.N), scene.stores
+			o.Schema, o.Stores = fmt.Sprintf("bench_%d_%d", n, b.N), size.stores
 			var hosts []*writingHost
-			for i := range scene.hosts {
+			for i := range size.hosts {
 				o.Machine = fmt.Sprintf("host-%d-%d-%d", n, b.N, i)
 				hosts = append(hosts, startWriting(b, o))
 			}

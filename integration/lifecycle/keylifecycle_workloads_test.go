@@ -82,14 +82,14 @@ var withoutColumn = map[string]string{
 	"cmd/claviger/internal/repair":                     "it only prints the versions that workloads report",
 	"internal/lifecycle/holder":                        "it takes only the constraint of an image from enclave/seal",
 	"enclave/seal":                                     "the app's columns seal blobs",
-	"internal/lifecycle/workloadkeys":                  "the other users get their keys through it",
+	"internal/lifecycle/workloadkeys":                  "the workloads get their keys through it",
 	"internal/lifecycle/workloadkeys/workloadkeystest": "it is a fake for tests",
 	"internal/lifecycle/keyroot":                       "it is a part of disks and enclave/seal",
 	"internal/lifecycle/stores":                        "it is the stores of apps and function hosts",
 	".":                                                "internal/sealing implements it",
 	"internal/lifecycle/blobs":                         "it is a part of internal/sealing and enclave/app",
 	"internal/lifecycle/admission":                     "it only explains refusals",
-	"kds/client":                                       "the other users get their keys through it",
+	"kds/client":                                       "the workloads get their keys through it",
 }
 
 // workload is one running workload: its driver, and the entries that it must have.
@@ -154,7 +154,7 @@ func (w *workload) verifyEntries() error {
 		return err
 	})
 	if err == nil && !slices.Equal(texts, w.entries) {
-		return fmt.Errorf("it has %q, want %q", texts, w.entries)
+		return fmt.Errorf("read the entries %q, want %q", texts, w.entries)
 	}
 	return err
 }

@@ -22,7 +22,7 @@ start_dev() {
   await 'Interrupt to stop' dev.log
 }
 vault() { curl -fsS -H "X-Vault-Token: $(cat $kind.token)" "http://$AGENT/v1/$1" "${@:2}"; }
-letter() {
+call_app() {
   rm -f app.log
   CLAVIGER_SIM_KIND=$kind CLAVIGER_MACHINE=$kind CLAVIGER_DATA=data-$kind CLAVIGER_LISTEN=$APP DIARY_NAME=$kind DIARY_POLICY=$POLICY diary >app.log 2>&1 &
   await msg=listening app.log
@@ -46,7 +46,7 @@ for kind in nitro-tpm nitro; do
   vault secret/data/db
   vault transit/encrypt/cards -d '{"plaintext":"NDExMQ=="}' | grep -o '"ciphertext":"[^"]*"' >$kind.sealed
   kill $!; wait $!
-  letter write "0 entry-of-$kind"
+  call_app write "0 entry-of-$kind"
 done
 claviger run --kind nitro --machine m --image nitro-tpm --policy $(claviger policy show dev/nitro-tpm --constraint) --key db=k -- true 2>&1 || echo 'other kind refused'
 
@@ -60,7 +60,7 @@ for kind in nitro-tpm nitro; do
   await . $kind.token
   echo "$kind agent: $(vault transit/decrypt/cards -d "{$(cat $kind.sealed)}" | grep -o '"plaintext":"[^"]*"')"
   kill $!; wait $!
-  letter read all
+  call_app read all
 done
 `
 
