@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -148,9 +149,12 @@ func superviseRunner(ctx context.Context, mode, dir, bin string) error {
 
 // runnerCommand returns the command that starts this test binary as the runner.
 func runnerCommand(mode string) *exec.Cmd {
-	cmd := exec.Command("/proc/self/exe",
-		fmt.Sprint("-chaos.minutes=", *chaosMinutes), fmt.Sprint("-chaos.seed=", *chaosSeed), fmt.Sprint("-chaos.nodes=", *chaosNodes),
-		"-chaos.only="+*chaosOnly, fmt.Sprint("-chaos.blind=", *chaosBlind))
+	cmd := exec.Command("/proc/self/exe")
+	flag.VisitAll(func(f *flag.Flag) {
+		if strings.HasPrefix(f.Name, "chaos.") {
+			cmd.Args = append(cmd.Args, "-"+f.Name+"="+f.Value.String())
+		}
+	})
 	cmd.Env = append(os.Environ(), chaosInsideEnv+"="+mode)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if mode != "plain" {
