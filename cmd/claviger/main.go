@@ -49,11 +49,11 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 func newRootCommand(s *cli.Streams) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "claviger",
-		Short: "Key management and attestation for confidential computing",
-		Long: `Claviger is a key management and attestation service for confidential computing. It releases keys, secrets and
-certificates to attested workloads, and runs confidential functions.
+		Short: "Key derivation service and attestation server for confidential computing",
+		Long: `Claviger is a key derivation service and attestation server. Its Raft cluster of enclaves gives the same code the same
+sealing key on any machine. It also delivers secrets and certificates, and runs confidential functions.
 
-Start with 'claviger demo' for a short demonstration, or 'claviger dev' to run a simulated cluster for development.
+Start with 'claviger demo'. Then leave 'claviger dev' running, and create a program with 'claviger init seal NAME'.
 
 Commands find their cluster through --cluster, which takes the cluster's folder or its file. To set it once, export CLAVIGER_CLUSTER.
 
@@ -69,18 +69,23 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 			root.AddCommand(cmd)
 		}
 	}
-	addCommands("For developers of apps and functions:",
-		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s), dev.SimCommand(s),
-		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), adminapi.Command(s), audit.Command(s), repair.Command(s))
-	addCommands("For guests, which are confidential VMs with existing services:",
-		append(guest.Commands(s), guestimage.Command(s), secret.Command(s), secret.CertificateCommand(s))...)
-	addCommands("For operators of a cluster and of function hosts:",
-		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s),
-		here.Command(s), measure.Command(s), firmware.Command(s), cluster.ReportCommand(s))
-	addCommands("To verify attestation evidence:",
-		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
-	const others = "Others:"
-	addCommands(others, manpage.Command(s, isSimulatorFlag), versionCommand(s))
+	// The groups have the order of the README and of the manual's index.
+	addCommands("Get started, and seal data:",
+		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s))
+	addCommands("Manage policies, keys and secrets:",
+		policy.Command(s), adminapi.Command(s), key.Command(s), secret.Command(s), audit.Command(s))
+	addCommands("Run a cluster:",
+		operate.Command(s), console.Command(s), measure.Command(s), log.Command(s), repair.Command(s))
+	addCommands("Run functions and apps:",
+		fn.Command(s), app.Command(s), backup.Command(s))
+	addCommands("Run existing services in confidential VMs (guests):",
+		append(guest.Commands(s), guestimage.Command(s), secret.CertificateCommand(s))...)
+	addCommands("Verify attestation evidence:",
+		quote.Command(s), evidence.Command(s), attest.Command(s), here.Command(s), collateral.Command(s))
+	const others = "Other commands:"
+	addCommands(others,
+		dev.SimCommand(s), firmware.Command(s), store.Command(s), cluster.ReportCommand(s), quote.BenchCommand(s),
+		manpage.Command(s, isSimulatorFlag), versionCommand(s))
 	root.SetHelpCommandGroupID(others)
 	root.SetCompletionCommandGroupID(others)
 	arrangeHelp(root)

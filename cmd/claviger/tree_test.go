@@ -41,7 +41,10 @@ func TestHelpHasGroups(t *testing.T) {
 		}
 	}
 	for line, wanted := range map[string][]string{
-		"--help":      {"key management and attestation service", "\nAvailable Commands:\n\n For developers", "\n For guests", "\n For operators"},
+		"--help": {
+			"key derivation service and attestation server", "\nAvailable Commands:\n\n Get started",
+			"\n Manage policies", "\n Run a cluster", "\n Run functions", "\n Run existing services",
+		},
 		"init --help": {"claviger fn init"},
 	} {
 		var out strings.Builder

@@ -43,9 +43,7 @@ recovery from a disk that predates the change still uses the former operators.
 Each operator receives a share of a new recovery key, so pass --recipient for each: either a file with the output of
 'claviger cluster operator-key', or KEY=age1… with a prefix of the public key. The nodes write the encrypted shares to
 shares-N in their data directories. Rehearse a recovery with them (docs/how-to/recovery.md). Then destroy the old
-shares, because a threshold of them can still decrypt old disks. --old-shares keeps the existing recovery key instead.
-
-Apps built with Claviger 0.1.0 know only the original operators, and connect only to node builds that those approved.` + howToSign,
+shares, because a threshold of them can still decrypt old disks. --old-shares keeps the existing recovery key instead.` + howToSign,
 		Example: `  claviger cluster operators --cluster cluster.json
   claviger cluster operators --cluster cluster.json --remove 9f31… --add 5b1d… --recipient alice.txt --recipient dave.txt --key alice.key --out change.json`,
 		Args: cobra.NoArgs,

@@ -14,7 +14,7 @@ import (
 
 // Command returns 'claviger evidence' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("evidence", "Verify AMD, Azure and AWS attestation evidence", verifyCommand(s))
+	return cli.Group("evidence", "Verify AMD, Azure and AWS attestation evidence offline", verifyCommand(s))
 }
 
 func verifyCommand(s *cli.Streams) *cobra.Command {

@@ -35,6 +35,7 @@ is your SSH key, which signs the read request.`,
 		},
 	}
 	registerReader(&r, s, cmd)
+	cmd.Flags().Lookup("key").Usage = "`file` of your SSH key, as a member of the team or an approver"
 	return cmd
 }
 

@@ -42,7 +42,7 @@ approvers.` + HowToApprove,
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&id, "id", "", "`id` of the policy to change, if another policy took its name after a recovery")
 	cmd.Flags().BoolVar(&fresh, "new", false,
-		"declare that the policy never existed before: it gets a fresh id, and its rollback registers are usable immediately after a recovery. Commands that support only feature level 6 cannot read it")
+		"declare that the policy never existed before: it gets a fresh id, and its rollback registers are usable immediately after a recovery")
 	return cmd
 }
 

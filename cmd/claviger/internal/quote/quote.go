@@ -10,5 +10,5 @@ import (
 
 // Command returns 'claviger quote' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("quote", "Inspect quotes and verify them offline", quoteInspectCommand(s), quoteVerifyCommand(s))
+	return cli.Group("quote", "Inspect Intel SGX and TDX (DCAP) quotes, and verify them offline", quoteInspectCommand(s), quoteVerifyCommand(s))
 }
