@@ -23,16 +23,22 @@ const clusterTutorial = "docs/tutorials/cluster.md"
 func TestClusterTutorial(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	page := repo.ReadFile(t, clusterTutorial)
-	base, spare := testcluster.ReservePorts(t), testcluster.ReservePorts(t)
-	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(markdowntest.Script(page), func(text string) string {
+	script := withFreeNodePorts(t, markdowntest.Script(repo.ReadFile(t, clusterTutorial)))
+	runClusterTutorial(t, readerEnvironment(commandsOfThePages(t)), script)
+}
+
+// withFreeNodePorts replaces the nodes' ports in commands of the cluster tutorial.
+func withFreeNodePorts(t *testing.T, script string) string {
+	t.Helper()
+	base := testcluster.ReservePorts(t)
+	spare := testcluster.ReservePorts(t)
+	return regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(script, func(text string) string {
 		port, _ := strconv.Atoi(text)
 		if port%10 == 4 { // a reservation has ports for three nodes, so the fourth uses the spare one
 			return strconv.Itoa(spare + port - 7103)
 		}
 		return strconv.Itoa(base + port - 7100)
 	})
-	runClusterTutorial(t, readerEnvironment(commandsOfThePages(t)), script)
 }
 
 // The tutorial's sed command must work on the cluster.yaml that has the tutorial's own ports. One of them is the default port, a case that

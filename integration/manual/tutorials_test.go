@@ -19,6 +19,7 @@ import (
 //   - They replace the ports that a page names, in commands, files and output (newPageReader, TestClusterTutorial).
 //   - They append flags with free ports to 'dev', 'fn init', 'app call' and 'sim init', and set CLAVIGER_LISTEN (userShell.newCommand).
 //     So they do not notice if the defaults of two commands disagree, or if a command treats a default port in another way.
+//   - TestReadme also gives 'api' a free port, after it has compared the README's address with the default in the help.
 //
 // TestTutorialsAsWritten does neither. These differences remain in all of them:
 //
