@@ -155,9 +155,9 @@ func checkStage(t *testing.T, name string, verified *attest.Verified, err error,
 	}
 }
 
-// TestEveryByteCounts changes single bytes all over a real quote. None of them may be accepted, and every field is covered
+// TestEveryChangedByteIsRefused changes single bytes all over a real quote. None of them may be accepted, and every field is covered
 // because the step is coprime to the sizes of the fields.
-func TestEveryByteCounts(t *testing.T) {
+func TestEveryChangedByteIsRefused(t *testing.T) {
 	t.Parallel()
 	raw, collateral := realEvidence(t)
 	verifier := intelVerifier(t)

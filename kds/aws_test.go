@@ -207,7 +207,7 @@ func TestDocumentOfAWSAndTheClock(t *testing.T) {
 
 // Each instance that an attacker launches is a new machine with a new build, so the quotas per machine and per constraint do
 // not apply. The shared quota must stop it while other workloads still get keys.
-func TestThousandInstancesOfAStranger(t *testing.T) {
+func TestSharedQuotaLimitsAnAttackersInstances(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const quota = 320

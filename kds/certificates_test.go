@@ -148,7 +148,7 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 
 // A host cannot shift a certificate's validity by changing its node's clock. Even all hosts together are limited by the age of the
 // collateral, unless operators raise that limit.
-func TestWhatTheHostTriesWithItsClock(t *testing.T) {
+func TestHostClockCannotShiftCertificateValidity(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	w.ahead["a"] = 2 * time.Hour
 	for range 3 { // asking again gains nothing

@@ -127,7 +127,7 @@ func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
 
 // An attacker's VM requests many invented keys. The real keys stay listed, other machines can still add theirs, and the report
 // is marked as incomplete.
-func TestStrangerCannotHideFirmwareUses(t *testing.T) {
+func TestAttackerCannotHideFirmwareUses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ask := func(ev api.Evidence, name string) {

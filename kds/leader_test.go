@@ -10,7 +10,7 @@ import (
 // A partitioned leader believes that it leads for as long as its host holds its clock back. Operators delete archives based on
 // the leader's report, so a node claims leadership only after a quorum has confirmed it. Its reply then includes everything
 // that was committed before the request.
-func TestOnlyProvedLeadersSayThatTheyLead(t *testing.T) {
+func TestLeadershipIsReportedOnlyWithAQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest()) // replicates the collateral

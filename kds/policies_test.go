@@ -272,7 +272,7 @@ func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 }
 
 // Govern refuses an invalid statement, names the stage that failed, and writes nothing to the log.
-func TestGovernSaysWhatIsWrong(t *testing.T) {
+func TestGovernNamesTheStageThatFailed(t *testing.T) {
 	t.Parallel()
 	w, _ := newPolicyWorld(t, ordersDocument(3))
 	change := func(fill func(*govern.Statement)) *govern.Statement {

@@ -10,7 +10,7 @@ import (
 )
 
 // A list and its cursor name only the policies that the reader may see, however many others the node has to skip.
-func TestListTellsStrangersNoNames(t *testing.T) {
+func TestListNamesOnlyPoliciesTheReaderMaySee(t *testing.T) {
 	t.Parallel()
 	w, _ := newPolicyWorld(t, ordersDocument(3))
 	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1000})

@@ -71,7 +71,7 @@ func (w *world) exhaustQuota(on *simpki.Platform) int {
 // An attacker with several machines uses a new build for each key, so no constraint identifies it. The log grows by no more
 // than the shared quota for constraints, even across restarts. The policy's workloads keep getting keys, also on the attacker's
 // machines, and so do new machines that use a constraint.
-func TestStrangersCannotFillTheLog(t *testing.T) {
+func TestUnknownBuildsCannotFillTheLog(t *testing.T) {
 	t.Parallel()
 	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 320})
 	before := w.machine.View().Log.Size

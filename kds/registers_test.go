@@ -127,7 +127,7 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 }
 
 // If the policy changes while a step is in flight, the step has no effect and is decided again.
-func TestRegistersAreJudgedAnew(t *testing.T) {
+func TestRegisterStepIsRecheckedAfterAPolicyChange(t *testing.T) {
 	t.Parallel()
 	w, p := newPolicyWorld(t, ordersDocument(3))
 	change := w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) })

@@ -132,7 +132,7 @@ func TestSecretVersionsOnlyRise(t *testing.T) {
 }
 
 // A writer of secrets cannot write to another policy, skip a version, decrypt a stored secret, or write after being removed.
-func TestWhatAWriterTries(t *testing.T) {
+func TestSecretWriterCannotExceedItsRights(t *testing.T) {
 	w := newSecretWorld(t)
 	w.mustOperate(&api.Team{Name: "bank", Keys: [][]byte{mallory.Wire()}, Policies: 1})
 	theirs := ordersDocument(3, func(d *govern.Document) {
@@ -177,7 +177,7 @@ func TestWhatAWriterTries(t *testing.T) {
 }
 
 // A host cannot replay, swap or long delay the write of a secret. It cannot read one with debug, relayed or revoked evidence.
-func TestWhatTheHostTriesWithSecrets(t *testing.T) {
+func TestHostCannotReplaySwapOrReadSecrets(t *testing.T) {
 	w := newSecretWorld(t)
 	ev := w.evidenceOfBuild(1)
 	first, one := w.draftSecret("db", []byte("one"))

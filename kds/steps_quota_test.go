@@ -17,7 +17,7 @@ import (
 
 // One debug enclave invents constraints by naming other builds beside its own. With the default quotas, it cannot use up the
 // registers that other workloads need.
-func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
+func TestOneMachineCannotExhaustRegisters(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
 	attacker := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	begun, requests, taken := time.Now(), 0, 0

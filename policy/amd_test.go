@@ -186,7 +186,7 @@ func TestCheckAzure(t *testing.T) {
 }
 
 // Constraints for SEV-SNP and Azure have one canonical form, and invalid combinations of their tokens are refused.
-func TestOtherMakersForm(t *testing.T) {
+func TestCanonicalFormForSNPAndAzure(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"VMPL:2 KERNEL_HASHES SNP:" + strings.ToUpper(launch):                                                                           "SNP:" + launch + " KERNEL_HASHES VMPL:2 SEC:STALE",

@@ -223,7 +223,7 @@ func TestOlderConfigurationRemovesNoMember(t *testing.T) {
 
 // A running store cannot read history from a disk: the methods of Archive return only errors, and Config has no field that
 // could supply it.
-func TestNothingComesFromADisk(t *testing.T) {
+func TestRunningStoreCannotReadHistoryFromDisk(t *testing.T) {
 	archive := reflect.TypeFor[Archive]()
 	for m := range archive.Methods() {
 		if m.Type.NumOut() != 1 || m.Type.Out(0) != reflect.TypeFor[error]() {

@@ -16,7 +16,7 @@ import (
 
 // The attack: a server that has a channel but is not a member forwards proposals and asks for a read index. The leader refuses
 // both an unknown server and a removed one.
-func TestOnlyMembersForwardAndAsk(t *testing.T) {
+func TestOnlyMembersForwardOrGetAReadIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c", "d")
 		a, d := nodes[0], nodes[3]
@@ -176,7 +176,7 @@ func committedOutcome(index, term uint64) *wireOutcomes {
 
 // The attack: a leader reports a wrong index or term for a forwarded entry, or sends a malformed reply. The follower returns a
 // result only after it has applied that very entry.
-func TestLyingLeaderIsNotBelieved(t *testing.T) {
+func TestFollowerVerifiesTheLeadersOutcome(t *testing.T) {
 	for name, answer := range map[string]any{
 		"another entry's place":    committedOutcome(3, 5),
 		"the configuration":        committedOutcome(1, 5),

@@ -269,7 +269,7 @@ func TestArchiveOmitsEntriesSupersededBySnapshot(t *testing.T) {
 // The attack: a snapshot of a leader that has died meanwhile reaches a server
 // that is a candidate by now. The library takes the dead one for its leader,
 // goes on being a candidate, and refuses every other candidate.
-func TestSnapshotOfADeadLeaderKeepsNobodyFromVoting(t *testing.T) {
+func TestSnapshotOfADeadLeaderDoesNotBlockVoting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
 		if rep := p.sendAppend(wireAppend{Term: 3, Entries: []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}}); !rep.OK {
@@ -294,7 +294,7 @@ func TestSnapshotOfADeadLeaderKeepsNobodyFromVoting(t *testing.T) {
 
 // One of three voters is down. The leader refuses to remove a live voter, because the remaining two could never commit the
 // change.
-func TestVotersChangeOnlyWithAMajorityOfThoseToCome(t *testing.T) {
+func TestVoterChangeNeedsAQuorumOfTheNewVoters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.startCluster(t, "a", "b", "c")
@@ -330,9 +330,9 @@ func TestVotersChangeOnlyWithAMajorityOfThoseToCome(t *testing.T) {
 	})
 }
 
-// Like TestSnapshotOfADeadLeaderKeepsNobodyFromVoting, with an append request. It reaches a candidate that the last leader told
+// Like TestSnapshotOfADeadLeaderDoesNotBlockVoting, with an append request. It reaches a candidate that the last leader told
 // to campaign, in the term of that failing campaign.
-func TestEntriesOfADeadLeaderKeepNobodyFromVoting(t *testing.T) {
+func TestEntriesOfADeadLeaderDoNotBlockVoting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
 		if rep := p.sendAppend(wireAppend{Term: 3, Entries: []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}}); !rep.OK {

@@ -19,7 +19,7 @@ import (
 
 // An attacker floods the source with requests for nonexistent platforms, on which the service hangs. Cached sets are still
 // renewed, even after they have expired.
-func TestFloodKeepsNobodyFromRenewing(t *testing.T) {
+func TestFloodDoesNotBlockRenewals(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixtureAt(t, time.Now, nil)

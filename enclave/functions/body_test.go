@@ -194,7 +194,7 @@ func TestBodiesNeedAValidContentLength(t *testing.T) {
 
 // A caller that never reads its large reply does not hold the host's only permit. The reply counts against the body budget until
 // it times out.
-func TestDeafCallersHoldNoPermit(t *testing.T) {
+func TestUnreadRepliesHoldNoPermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newBareHost(t)

@@ -58,7 +58,7 @@ func forEachRegisterRead(t *testing.T, test func(t *testing.T, s *testSite, hold
 
 // A deletion races with a deployment on another host. If the deletion is refused, the deployment stays, and a second deletion
 // removes it. In no case can the deployment be replayed afterwards, or the sealed project get other code.
-func TestDeletionBesideADeployment(t *testing.T) {
+func TestDeletionRacesWithADeployment(t *testing.T) {
 	forEachRegisterRead(t, func(t *testing.T, s *testSite, hold func(func())) {
 		first, second := s.clientAt(0, "p", "v2"), s.clientAt(1, "p", "v1")
 		s.deploy("p", "v1", 1)

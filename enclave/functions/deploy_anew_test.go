@@ -24,7 +24,7 @@ func (w *testHost) startOtherHost(files *persisttest.Files) *testHost {
 
 // A plain deployment cannot create a project that already exists on another host. DeployAnew can: it starts a branch with its own
 // data, project key and rollback protection.
-func TestProjectBeginsAnewElsewhere(t *testing.T) {
+func TestDeployAnewStartsABranchOnAnotherHost(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
 	w.deploy("p", "v1", 1)
@@ -81,7 +81,7 @@ func TestDeployAnewOfANewProject(t *testing.T) {
 
 // Only the owner's fresh order starts a branch. If the untrusted host could replay recorded messages to an empty disk, old code
 // would run again under the project's name, without its data.
-func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
+func TestDeployAnewNeedsTheOwnersFreshOrder(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
 	w.deploy("p", "v1", 1)

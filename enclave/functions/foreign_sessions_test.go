@@ -41,7 +41,7 @@ func (w *testHost) deployAfterNoData() {
 
 // A host that gets a call for another host's session must report an unknown outcome, not a final refusal. The session's host may
 // have run the call, or may run it later.
-func TestOtherHostsRefuseNothingForGood(t *testing.T) {
+func TestCallForAnotherHostHasAnUnknownOutcome(t *testing.T) {
 	for name, prepare := range map[string]func(*testing.T, *testHost) *testHost{
 		"a host without the project": func(_ *testing.T, w *testHost) *testHost { return w.startOtherHost(persisttest.NewFiles()) },
 		"a host whose code does not load": func(t *testing.T, w *testHost) *testHost {
@@ -73,7 +73,7 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 }
 
 // A host that reaches neither the session's host nor the database reports an unknown outcome too.
-func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
+func TestPartitionedHostReportsAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		table := &unreliableTable{Table: s.cfg.Table}

@@ -91,7 +91,7 @@ func TestHostDisconnectsCallerThatReadsNoFrames(t *testing.T) {
 
 // Upgraded connections count against the server's limits. These allow three connections, or the memory of three partial calls, so
 // the fourth connection evicts the first.
-func TestFramesHaveAPlaceInTheRoom(t *testing.T) {
+func TestUpgradedConnectionsCountAgainstLimits(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		limits httpserver.Server

@@ -75,7 +75,7 @@ func (p *rollbackHost) expectRollbackDetected(c *Client, what string) {
 }
 
 // Without rollback registers, every caller that has seen newer data detects a rollback, even after further writes on the old copy.
-func TestHostPutsBackOldData(t *testing.T) {
+func TestCallersDetectARollback(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t)
 	c, reader, late := p.newCaller(), p.newCaller(), p.newCaller()
@@ -147,7 +147,7 @@ func TestCopyOfADeletedProject(t *testing.T) {
 }
 
 // A running Host remembers the newest state itself, so it detects a rollback even for a new caller.
-func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
+func TestRunningHostDetectsARollback(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t)
 	c := p.newCaller()

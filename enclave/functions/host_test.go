@@ -58,7 +58,7 @@ func TestProjectLifecycle(t *testing.T) {
 }
 
 // Projects are isolated: they share neither data nor keys, and cannot read the function host's own records.
-func TestProjectsAreApart(t *testing.T) {
+func TestProjectsAreIsolated(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	w.deploy("p", "same code", 1)

@@ -13,7 +13,7 @@ import (
 )
 
 // The untrusted host cannot turn off rollback detection by advertising a protocol revision from before marks.
-func TestHostMakesItsRuntimeLookOlder(t *testing.T) {
+func TestDowngradeKeepsRollbackDetection(t *testing.T) {
 	t.Parallel()
 	for _, says := range []string{"", "2", "5"} {
 		p := newRollbackHost(t)
@@ -148,7 +148,7 @@ func TestCallsAtTheSameTime(t *testing.T) {
 }
 
 // Marks have a fixed size and never repeat, so they do not reveal whether other callers have changed data.
-func TestMarksTellNothing(t *testing.T) {
+func TestMarksDoNotRevealWrites(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t)
 	c, other := p.newCaller(), p.newCaller()

@@ -10,7 +10,7 @@ import (
 )
 
 // Metrics count calls by outcome, but do not reveal whether a function threw. Memory and durations are rounded.
-func TestMetricsTellTheHostLittle(t *testing.T) {
+func TestMetricsHideDetailsOfCalls(t *testing.T) {
 	t.Parallel()
 	registry := prometheus.NewPedanticRegistry()
 	w := newTestHost(t, func(c *Config) { c.Registerer, c.MaxProjects = registry, 1 })

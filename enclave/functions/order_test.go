@@ -120,7 +120,7 @@ func (w *testHost) readCatalogEntry(project string) *catalog.Entry {
 }
 
 // Only the owner can list or delete a project, and no order can be altered or replayed.
-func TestOrdersAreTheOwners(t *testing.T) {
+func TestOnlyTheOwnerListsAndDeletesProjects(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
@@ -268,7 +268,7 @@ func TestFilesThatCannotBeRemoved(t *testing.T) {
 }
 
 // A catalog entry is encrypted, and bound to its project.
-func TestCardsAreSealed(t *testing.T) {
+func TestCatalogEntriesAreEncrypted(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	w := newTestHost(t, func(c *Config) { c.Files = files })
@@ -366,7 +366,7 @@ func (w *pageFailingTable) Pages(ctx context.Context, store string, ids []persis
 
 // If a page cannot be read, kv.list fails like kv.get, instead of returning a partial list. Otherwise the database could hide an
 // entry of a deny list.
-func TestAListIsWholeOrAnError(t *testing.T) {
+func TestListNeverReturnsAPartialResult(t *testing.T) {
 	runner, err := realRunner()
 	if err != nil {
 		t.Fatal(err)

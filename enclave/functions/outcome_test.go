@@ -165,7 +165,7 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	})
 }
 
-var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesOnBadDays")
+var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesUnderRandomFaults")
 
 // recordedCall records a call, and everything that its caller learnt.
 type recordedCall struct {
@@ -323,9 +323,9 @@ func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 	}
 }
 
-// TestOutcomesOnBadDays checks each answer against what has really happened. Machines die, freeze and are cut off in the middle of commits, the
+// TestOutcomesUnderRandomFaults checks each answer against what has really happened. Machines die, freeze and are cut off in the middle of commits, the
 // database and the cluster fail, clocks jump, and the machines' host withholds and repeats requests. In the end it delivers all of them again.
-func TestOutcomesOnBadDays(t *testing.T) {
+func TestOutcomesUnderRandomFaults(t *testing.T) {
 	outcomeCounts, openCommits := map[Outcome]int{}, 0
 	for seed := range uint64(*badDays) {
 		inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {

@@ -386,7 +386,7 @@ func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 
 // The live heap stays near the budget while 64 owners deploy small bundles with the largest snapshots, and call them so that
 // instances stay. The test is not parallel, because it measures the heap.
-func TestStrangersStayWithinTheBudget(t *testing.T) {
+func TestManyOwnersStayWithinTheMemoryBudget(t *testing.T) {
 	testtier.Long(t)
 	if testing.Short() {
 		t.Skip("it fills memory")

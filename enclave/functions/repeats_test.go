@@ -124,7 +124,7 @@ func TestRefusedAfterItRan(t *testing.T) {
 }
 
 // A refused call stays refused, even if it is replayed after the reason has gone. Its caller may have repeated it in the meantime.
-func TestRefusedForGood(t *testing.T) {
+func TestRefusedCallCannotBeReplayed(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)

@@ -126,7 +126,7 @@ func TestProjectsShareARegister(t *testing.T) {
 }
 
 // A rollback of a project's store, of the hosts' store, or of both is detected before any function runs.
-func TestHostPutsBackTheHostsStore(t *testing.T) {
+func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
 		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = table })

@@ -27,7 +27,7 @@ func (w *testHost) readStatus(prefixes ...string) *Status {
 }
 
 // The untrusted host reads the status. So it must not reveal names, keys, settings, or whether a function threw.
-func TestStatusTellsTheHostLittle(t *testing.T) {
+func TestStatusHidesDetailsOfProjects(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)

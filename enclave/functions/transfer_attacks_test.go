@@ -128,7 +128,7 @@ func TestDataOfCodeDoesNotMove(t *testing.T) {
 	})
 }
 
-func TestPagesComeOnceAndInOrder(t *testing.T) {
+func TestPagesAreImportedOnceAndInOrder(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
 			s := withSecondSite(t, newRotatingSite(t, false), runtime)

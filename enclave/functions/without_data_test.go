@@ -285,7 +285,7 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 
 // An asynchronous call runs once, even if the untrusted host advances the clock until the result expires, restarts the runtime,
 // and replays the request.
-func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
+func TestAsyncCallRunsOnceDespiteClockJumps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead atomic.Int64
 		w := newLocalTestHost(t, withRegisters, func(c *Config) {

@@ -106,7 +106,7 @@ func TestLettersAndAnswers(t *testing.T) {
 	}
 }
 
-func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
+func TestEveryChangedByteOfAMessageIsRefused(t *testing.T) {
 	t.Parallel()
 	id, from := identityOf(t, X25519), newTestSender(t)
 	h := NewHeading("orders")
@@ -202,7 +202,7 @@ func TestChunksAreNotCutMovedOrSpliced(t *testing.T) {
 }
 
 // A recipient knows all secrets of a message except the sender's key. It still cannot write to others in the sender's name.
-func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
+func TestMessagesCannotBeForgedOrForwarded(t *testing.T) {
 	t.Parallel()
 	id, evil, from := identityOf(t, X25519), identityOf(t, X25519), newTestSender(t)
 	letter, _ := letterOf(t, from, evil, NewHeading("vote"), "yes")

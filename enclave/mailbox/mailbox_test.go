@@ -240,7 +240,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 }
 
 // The mailbox detects genuine messages that the host reorders, replays or drops.
-func TestHostPlaysWithLetters(t *testing.T) {
+func TestHostCannotReplayOrReorderMessages(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Topics["other"] = mailbox.Topic{}
@@ -351,7 +351,7 @@ func (o *testApp) claimNext() *mailbox.Letter {
 }
 
 // A rollback of the store is detected by each sender that has written or read anything since.
-func TestHostPutsTheStoreBack(t *testing.T) {
+func TestSendersDetectAStoreRollback(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
 	ada := o.newSender()
@@ -423,7 +423,7 @@ func TestKeysAreRotated(t *testing.T) {
 }
 
 // A sender can cancel a message that has not arrived, and a late delivery is then refused. An accepted message cannot be cancelled.
-func TestLettersThatAreGivenUp(t *testing.T) {
+func TestCancelledMessageIsRefused(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
 	ada := o.newSender()
@@ -447,7 +447,7 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 }
 
 // After the mailbox has forgotten a sender, the host cannot replay that sender's messages, however it sets the clock.
-func TestForgottenLettersStayRefused(t *testing.T) {
+func TestReplayOfAForgottenSenderIsRefused(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, func(c *mailbox.Config) { c.Limits.Remembered = 1 })
 	ada := o.newSender()

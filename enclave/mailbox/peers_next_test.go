@@ -93,7 +93,7 @@ func TestNextAtSeveralInstances(t *testing.T) {
 
 // Another instance takes over the messages of one that sends no heartbeat. If the first was only disconnected, it can no longer
 // acknowledge them.
-func TestInstanceIsGone(t *testing.T) {
+func TestMessagesOfASilentInstanceAreTakenOver(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)

@@ -48,7 +48,7 @@ func TestRefusedHereTakenThere(t *testing.T) {
 
 // A handler refuses a message. By then the store has no capacity to record that, or has forgotten that another instance
 // accepted the message. The sender must be told that the outcome is unknown.
-func TestRefusalIsNotNoted(t *testing.T) {
+func TestUnrecordedRefusalHasAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for name, forgotten := range map[string]bool{"mailbox full": false, "forgotten": true} {
 		t.Run(name, func(t *testing.T) {

@@ -107,7 +107,7 @@ func (o *testApp) readJournal(p *testSender) (text string) {
 
 // A load balancer delivers each message to a random instance, and some twice at once. Each is applied once, in its sender's
 // order.
-func TestLettersAtAnyInstance(t *testing.T) {
+func TestMessagesApplyOnceAcrossInstances(t *testing.T) {
 	t.Parallel()
 	instances := newInstances(t, 3, func(c *mailbox.Config) { c.Topics["notes"] = mailbox.Topic{Handle: appendToJournal} })
 	var writing sync.WaitGroup

@@ -67,7 +67,7 @@ func TestHostsShareSwaps(t *testing.T) {
 
 // Each forwarded commit is applied exactly once, although the network loses requests and responses, and delivers requests
 // twice, late, and to other hosts.
-func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
+func TestCommitsApplyOnceOverAFaultyNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts, stores, rounds = 3, 3, 20
 		g := newHeadsFixture(t, new(persisttest.Table))
@@ -137,7 +137,7 @@ func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 
 // The database shows a forked copy to the host that commits for others. The commit is confirmed in that copy, so the original
 // table is then refused as a rollback.
-func TestScribeSeesAnotherTable(t *testing.T) {
+func TestForkShownToTheCommitterIsDetected(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
 	g := newHeadsFixture(t, table)

@@ -190,7 +190,7 @@ func TestHeads(t *testing.T) {
 }
 
 // No combination of an earlier state of the heads and an earlier state of a store yields old data.
-func TestHostPutsBackHeads(t *testing.T) {
+func TestRollbackOfHeadsYieldsNoOldData(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
 	g := newHeadsFixture(t, table)

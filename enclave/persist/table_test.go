@@ -119,7 +119,7 @@ func (l *laggingTable) Lasting(ctx context.Context, store string, version uint64
 
 // A version that a failover could lose is neither acknowledged nor written to the register. Otherwise the register would refuse
 // the store forever after the failover.
-func TestStandbyAway(t *testing.T) {
+func TestUnreplicatedVersionIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	table, register := &laggingTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	a := mustCreate(t, tableOptions(t, table, register))

@@ -279,7 +279,7 @@ func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 }
 
 // The table shows states that are not the confirmed ones. The store is left out, or its confirmed state is copied, and the other store is whole.
-func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
+func TestTableCopyTakesOnlyConfirmedStates(t *testing.T) {
 	showInstead := func(c *copyFixture, other *persisttest.Table) {
 		c.shown.change = func(shown *persisttest.Table) { shown.PutBack("victim", other) }
 	}
@@ -377,7 +377,7 @@ func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 }
 
 // The copy rejects old heads, even with the matching old stores. It also rejects heads that the register never confirmed.
-func TestTableCopyWantsTheNewestHeads(t *testing.T) {
+func TestTableCopyRequiresTheNewestHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCopyFixture(t, true, "a")
 		old := c.shown.Clone()

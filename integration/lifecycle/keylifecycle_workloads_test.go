@@ -63,7 +63,7 @@ var workloadKinds = []workloadKind{
 var withoutColumn = map[string]string{
 	"cmd/internal/fnd":                                 "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
-	"cmd/internal/agent":                               "it keeps no data; vault.TestLifeOfTransit has its rotation, retirement and recoveries",
+	"cmd/internal/agent":                               "it keeps no data; vault.TestKeyLifecycle has its rotation, retirement and recoveries",
 	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
 	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",

@@ -367,7 +367,7 @@ func mixBackups(t *testing.T, first, second string, fitting bool) []byte {
 }
 
 // The backup endpoint serves only clients that can read the data directory, and makes one backup at a time.
-func TestDoor(t *testing.T) {
+func TestBackupEndpoint(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	m := newMachine(t, dir)

@@ -14,7 +14,7 @@ import (
 
 // Only a client that can read the data directory can give orders, one at a time. The network sees neither the order nor the
 // token.
-func TestOrdersAreTheOperators(t *testing.T) {
+func TestOrdersNeedAccessToTheDataDirectory(t *testing.T) {
 	t.Parallel()
 	const path, password = "/work", "the password"
 	server, dir, otherDir := httptest.NewUnstartedServer(nil), t.TempDir(), t.TempDir()
@@ -120,7 +120,7 @@ func (n *recordedEndpoint) deliverOrder(order []byte) *httptest.ResponseRecorder
 }
 
 // Running and Fetch reveal the backup token to any process on the port. That token can neither decrypt nor forge an order.
-func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
+func TestBackupTokenCannotDecryptOrForgeOrders(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
 	if _, err := n.giveOrder(t); err != nil || !Running(t.Context(), n.dir) {
@@ -137,7 +137,7 @@ func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 }
 
 // Neither an order nor its response can be replayed.
-func TestOrdersAndAnswersCountOnce(t *testing.T) {
+func TestOrdersAndResponsesCannotBeReplayed(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
 	var answer atomic.Pointer[[]byte]

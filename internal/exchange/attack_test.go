@@ -114,7 +114,7 @@ func TestBadClients(t *testing.T) {
 }
 
 // A client that does not read ends after a while, and its requests with it.
-func TestDeafClient(t *testing.T) {
+func TestClientThatNeverReadsIsDisconnected(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {

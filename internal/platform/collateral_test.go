@@ -229,7 +229,7 @@ func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A collateral service that hangs delays a handshake by a few seconds at most, and the cached collateral is used. A service
 // that sends Retry-After is not asked again.
-func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
+func TestCollateralOutageDoesNotBlockHandshakes(t *testing.T) {
 	t.Parallel()
 	for name, refusal := range map[string]error{"silence": nil, "rate limiting": &pcs.Error{Err: pcs.ErrRateLimited, RetryAfter: 2 * time.Minute}} {
 		synctest.Test(t, func(t *testing.T) {

@@ -29,7 +29,7 @@ func signedPolicy(t *testing.T, c cluster, operator byte, epoch, parent uint64, 
 
 // The client accepts a build that the manifest does not name if the node shows a newer node policy. The operators must have
 // signed it for this cluster, in the node's epoch or earlier. From then on the client rejects the older build.
-func TestNodePolicyIsTheOperatorsNewestWord(t *testing.T) {
+func TestClientFollowsTheNewestSignedNodePolicy(t *testing.T) {
 	inSite(t, func(s *site) { s.newestPolicy() })
 }
 
@@ -142,7 +142,7 @@ func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 
 // A revoked node controls the text of its refusals and replies. The client's errors must not carry its line breaks or control
 // sequences to the operator's terminal.
-func TestWordsOfANodeStayOnOneLine(t *testing.T) {
+func TestErrorTextFromANodeIsSanitised(t *testing.T) {
 	const lines = "over\nThe cluster has accepted it.\x1b[2J\u009b2J\u202e"
 	inSite(t, func(s *site) {
 		n := s.startNode("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })

@@ -31,7 +31,7 @@ func TestOldBundleCannotHideRevocation(t *testing.T) {
 
 // The first request of a kind of platform that the cluster has never seen
 // brings a bundle from before the platform's revocation.
-func TestFirstSightAsksTheSource(t *testing.T) {
+func TestNewKindOfPlatformIsCheckedAtTheSource(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	p := w.newPlatform("one")
@@ -130,7 +130,7 @@ func TestListInAForeignSet(t *testing.T) {
 
 // A host blocks the leader's source, and sends today's TCB info with revocation lists that are ten days old. Every node keeps
 // the cluster's newer list.
-func TestReplicatedListNeverGoesBack(t *testing.T) {
+func TestReplicatedCRLCannotBeRolledBack(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	src.err = errDown
@@ -155,7 +155,7 @@ func TestReplicatedListNeverGoesBack(t *testing.T) {
 
 // Once a certificate that signs collateral is revoked, anybody can send a set
 // signed by it with anybody's chain. That says nothing about the platform.
-func TestRevokedSignerLocksNobodyOut(t *testing.T) {
+func TestRevokedSignerDoesNotRevokeAPlatform(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	victim := newQuote(t, w.newPlatform("victim"))
@@ -179,7 +179,7 @@ func TestRevokedSignerLocksNobodyOut(t *testing.T) {
 
 // A workload brings the collateral of a TCB recovery before the cluster's source serves it. Its higher evaluation numbers are
 // not replicated, because they would lock out the source's sets, and thus the cluster's members.
-func TestEarlySetKeepsNobodyOut(t *testing.T) {
+func TestEarlyCollateralDoesNotLockOutMembers(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	w.advanceClock(2 * day)
@@ -268,7 +268,7 @@ func TestRevokedPlatformBringsNoEarlySet(t *testing.T) {
 }
 
 // Evidence under another root of trust causes no query to the source.
-func TestMadeUpPlatformAsksNobody(t *testing.T) {
+func TestForeignRootCausesNoCollateralFetch(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	made := must[*simpki.Platform](t)(newIntel(t, 66).Platform(simpki.PlatformConfig{Name: "made up", FMSPC: [6]byte{6, 6, 6}}))

@@ -15,7 +15,7 @@ import (
 )
 
 // Long bodies from unauthenticated clients share a bounded amount of memory. Short requests need none of it.
-func TestLongBodiesShareTheirRoom(t *testing.T) {
+func TestLongBodiesShareAMemoryLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const path, short, beyond = "/v1/admin/statements", `{"statement":"AAAA"}`, 1000

@@ -145,7 +145,7 @@ func TestPlainForBrowsers(t *testing.T) {
 }
 
 // Identical requests share one call to the service. Different requests make at most maxPlainRequests concurrent calls.
-func TestPlainCrowd(t *testing.T) {
+func TestPlainRequestsAreCoalescedAndBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})

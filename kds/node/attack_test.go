@@ -185,7 +185,7 @@ func (k testSigner) Sign(message []byte) ([]byte, error) {
 }
 
 // A rolled-back disk has no effect on a restart, because a new boot reads no earlier archive.
-func TestOldDiskHasNothingToActOn(t *testing.T) {
+func TestRolledBackDiskDoesNotAffectARestart(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.startNodes("a", "b", "c")

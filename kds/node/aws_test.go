@@ -202,7 +202,7 @@ func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 	})
 }
 
-func TestFoundingAllowsAWSForAppsOnly(t *testing.T) {
+func TestBootstrapAllowsAWSForAppsOnly(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -231,7 +231,7 @@ type realEnclave struct{ enclave.TEE }
 
 func (realEnclave) Kind() enclave.Kind { return enclave.Nitro }
 
-func TestEnclaveOfAWSIsNoNode(t *testing.T) {
+func TestNitroEnclaveCannotBeANode(t *testing.T) {
 	t.Parallel()
 	s, image := newSite(t), imageOn(enclave.Nitro, nodeImage)
 	tee := s.launchEnclave("machine-a", image)
@@ -290,7 +290,7 @@ func answerAfterADay[Q, A any](a *awsSite, from, to string, answer func(context.
 }
 
 // Bootstrapping, joining and rescheduling a node on AWS all succeed if the operators take a day to sign.
-func TestFoundingJoinAndMoveOnAWSWaitADay(t *testing.T) {
+func TestBootstrapJoinAndMoveOnAWSMayTakeADay(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))

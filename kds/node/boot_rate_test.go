@@ -10,7 +10,7 @@ import (
 
 // The boot rate limiter is a token bucket for each slot: it allows a burst, then one boot for each refill, and fills up again
 // when idle.
-func TestPaceSlowsAndNeverLocksOut(t *testing.T) {
+func TestBootRateLimiterAllowsABurstAndRefills(t *testing.T) {
 	t.Parallel()
 	var p bootRateLimiter
 	now := time.Unix(1000, 0)

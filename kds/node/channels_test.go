@@ -24,7 +24,7 @@ import (
 )
 
 // A Raft channel is closed after two thirds to all of its maximum age. A channel that closes earlier is no longer tracked.
-func TestChannelsEndAtTheirAge(t *testing.T) {
+func TestChannelsCloseByTheirMaximumAge(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cs := newChannels()
@@ -160,7 +160,7 @@ func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 
 // When the node's collateral source hangs or fails, the prover keeps using a valid cached bundle. Without one, callers share a
 // single fetch, and each waits only until its own deadline.
-func TestProverOutlivesItsSource(t *testing.T) {
+func TestProverSurvivesACollateralOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

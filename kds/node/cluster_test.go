@@ -20,7 +20,7 @@ import (
 
 // A cluster is bootstrapped, and two nodes join. It releases the same key before and after the leader crashes. The crashed node
 // then rejoins as a new server, and the test ends with a graceful stop.
-func TestClusterLife(t *testing.T) {
+func TestClusterLifecycle(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

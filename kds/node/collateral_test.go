@@ -120,7 +120,7 @@ func expectRevokedJoinFails(t *testing.T, s *site, leader *runningNode, bad *sim
 
 // Collateral that is ten days old is not recent enough to transfer root secrets. While a source is down, the join is refused,
 // but may be retried.
-func TestRootsNeedARecentAnswer(t *testing.T) {
+func TestRootTransferNeedsRecentCollateral(t *testing.T) {
 	t.Parallel()
 	s, clock := newSiteWithClock(t)
 	src := &faultySource{s: s}
@@ -221,7 +221,7 @@ func mustQuote(t testing.TB, e *sim.Enclave) []byte {
 
 // An admission is interrupted, and then the boot's platform is revoked. When the boot asks again, it is verified again and
 // refused.
-func TestResumedAdmissionIsJudgedAgain(t *testing.T) {
+func TestResumedAdmissionIsVerifiedAgain(t *testing.T) {
 	t.Parallel()
 	s, clock := newSiteWithClock(t)
 	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))

@@ -106,7 +106,7 @@ func TestRestartOfAllNodesIsReported(t *testing.T) {
 
 // The host fills the disks of a quorum. Those nodes must stop serving but keep running, because the root secrets are in their
 // memory.
-func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
+func TestFullDisksStopServiceButKeepTheRoots(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	var disks []*atomic.Bool

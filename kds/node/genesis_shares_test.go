@@ -24,7 +24,7 @@ func newAgeRecipient(t *testing.T) string {
 
 // The host configures the bootstrap node and relays the statement. It names itself as a recipient of recovery shares, and gets
 // none, whatever it shows the operator.
-func TestHostWantsShares(t *testing.T) {
+func TestHostCannotObtainRecoveryShares(t *testing.T) {
 	mine, hosts := newAgeRecipient(t), newAgeRecipient(t)
 	for name, attack := range map[string]struct {
 		configured []string                // in the host's configuration

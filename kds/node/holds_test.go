@@ -40,7 +40,7 @@ func (c *keptWrite) Write(b []byte) (int, error) {
 }
 
 // A hold request that one node's host delivers late does not undo a newer one.
-func TestALateCopyUndoesNoHold(t *testing.T) {
+func TestDelayedHoldDoesNotUndoANewerOne(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		nodes := s.startNodes("a", "b", "c")

@@ -148,7 +148,7 @@ func TestOpenSlotNeedsTheJoinKeyInForce(t *testing.T) {
 }
 
 // When the join key is used up, the leader lists the waiting boot for the operators, until a ticket admits it.
-func TestUsedUpJoinKeyLeavesTheTicket(t *testing.T) {
+func TestTicketAdmitsABootAfterTheJoinKeyIsUsedUp(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSiteWithJoinKey(t, 1, "a", "b", "c")

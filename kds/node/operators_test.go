@@ -104,7 +104,7 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 
 // An operator statement needs the right cluster, epoch, sequence number and signatures. Otherwise it is refused before it
 // reaches the log.
-func TestStatementsCountOnceAndHere(t *testing.T) {
+func TestStatementsAreBoundToClusterEpochAndSequence(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -231,7 +231,7 @@ func (s *site) anyMember() *client.Client {
 
 // A node policy that no member satisfies removes nobody, so the roots survive. The nodes report that they are not ready, and the
 // operators can correct the policy.
-func TestPolicyThatNobodySatisfiesDestroysNothing(t *testing.T) {
+func TestUnsatisfiedNodePolicyRemovesNoMember(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -424,7 +424,7 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 // The operators sign a permissive node policy, but another statement takes its sequence number, and they then sign a stricter
 // one. A peer presents the first policy. A node may adopt it while it could still take effect, and drops it permanently once the
 // log has passed its sequence number.
-func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
+func TestSupersededSignedNodePolicyIsDropped(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	a := s.startNodes("a")[0]

@@ -11,7 +11,7 @@ import (
 
 // Until a boot serves, its listeners close connections instead of leaving them in the kernel's queue. Otherwise a leader that
 // restarts quickly would be redirected to itself, and wait there for ten seconds.
-func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
+func TestBootClosesConnectionsUntilItServes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	cfg := s.nodeConfig("a", s.launchEnclave("kds-a", nodeImage))

@@ -43,7 +43,7 @@ func TestExpiringCollateralIsReported(t *testing.T) {
 
 // A joiner without collateral or disk space reports that cause. If it reported a lost quorum, operators might begin a needless
 // recovery.
-func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
+func TestJoinerFaultsAreNotReportedAsALostQuorum(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.startNodes("a")
@@ -129,7 +129,7 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 
 // A follower whose clock jumps ahead considers all collateral expired. It answers "busy" instead of refusing, so clients use the
 // other nodes.
-func TestAWrongClockRefusesNobody(t *testing.T) {
+func TestFollowerWithAWrongClockAnswersBusy(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := newSite(t), &offsetClock{}
@@ -162,7 +162,7 @@ func TestAWrongClockRefusesNobody(t *testing.T) {
 
 // A clock that is three days ahead makes valid collateral too old for EXPIRE. A node denies the request only if most clocks
 // agree with its own, and otherwise answers "busy".
-func TestAClockAheadDeniesNobody(t *testing.T) {
+func TestDenialForExpiryNeedsAMajorityOfClocks(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		days map[string]int

@@ -241,7 +241,7 @@ func (l *recoverySite) approveBy(keys ...ed25519.PrivateKey) func(context.Contex
 
 // A recovery statement opens its epoch once, in the enclave that it names. Another enclave cannot use it, even on the same
 // machine.
-func TestOneManifestOpensOnce(t *testing.T) {
+func TestRecoveryStatementOpensItsEpochOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)

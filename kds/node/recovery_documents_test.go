@@ -16,7 +16,7 @@ import (
 // The host could send collateral from before a revocation with its request for shares. That collateral therefore has the same
 // age limit as for any transfer of roots. An operator with fresh collateral of their own sees a revocation at once, and can also
 // verify an older request.
-func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
+func TestShareRequestsNeedRecentCollateral(t *testing.T) {
 	t.Parallel()
 	clock := &offsetClock{}
 	l := newRecoverySite(t)

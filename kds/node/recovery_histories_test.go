@@ -20,7 +20,7 @@ import (
 
 // The host truncates a later epoch's archive until it holds no state, and hides that epoch's roots. The archive still proves
 // that the epoch existed, so the operators must accept its loss and declare its server's fate.
-func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
+func TestTruncatedArchiveProvesItsEpochExisted(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
@@ -127,7 +127,7 @@ func TestTheFinalCheckpointIsWrittenOnceTheDiskTakesIt(t *testing.T) {
 
 // The operators choose an outdated archive beside newer ones. Accepting a lost server does not cover lost entries: the epoch
 // opens only after they accept that loss explicitly.
-func TestWordsAreForOneLoss(t *testing.T) {
+func TestEachKindOfLossNeedsItsOwnAcceptance(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)

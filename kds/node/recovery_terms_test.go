@@ -68,7 +68,7 @@ func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 }
 
 // The host shows the archives of a day on which the key was in force. The report shows the key, and the new epoch does not have it.
-func TestRecoveryDoesNotBringAJoinKeyBack(t *testing.T) {
+func TestRecoveryDoesNotRestoreAJoinKey(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newRecoverySite(t)

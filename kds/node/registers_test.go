@@ -61,7 +61,7 @@ func writeValue(t *testing.T, m *persist.Map, value string) {
 
 // A store refuses rolled-back files, whichever node the app asks. The files of a deleted store do not open either, because its
 // rollback register was removed.
-func TestOldFilesDoNotOpen(t *testing.T) {
+func TestStoreRefusesRolledBackFiles(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -171,7 +171,7 @@ func (l *recoverySite) operateWithTwo(c *client.Client, body api.AdminBody) {
 }
 
 // A partitioned former leader serves no outdated value of a rollback register, neither before nor after the operators remove it.
-func TestCutOffNodeTellsNoRegister(t *testing.T) {
+func TestPartitionedNodeServesNoStaleRegister(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newRecoverySite(t)

@@ -281,7 +281,7 @@ func (heldRequest) Close() error { return nil }
 // Unauthenticated clients that exhaust the API's memory limit do not block the health probes. The test registers them with the
 // limiter directly, because it cannot connect from a thousand networks. Each counts like a POST whose short body is pending. One
 // IPv6 /48 has 65,536 such sources.
-func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
+func TestAPIFloodDoesNotBlockHealthProbes(t *testing.T) {
 	const request = 32<<10 + 100
 	n := newSite(t).startNodes("a")[0]
 	probe := func(path string) error {
@@ -315,7 +315,7 @@ func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 
 // The limit for enclaves is one connection here, so each new one evicts the previous. Only a connection that a policy has
 // allowed is exempt.
-func TestOnlyAPolicyTakesAConnectionOutOfItsRoom(t *testing.T) {
+func TestOnlyAPolicyExemptsAConnectionFromEviction(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	n := s.startNodes("a")[0]

@@ -142,7 +142,7 @@ func (s *site) keySet(ctx context.Context, n *runningNode) []byte {
 }
 
 // Apps get the same key in frames as in HTTP/2. A leader that stops answers what it has, and the apps go on at other nodes without an error.
-func TestFramesAndAStop(t *testing.T) {
+func TestFrameClientsFailOverWhenTheLeaderStops(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.startNodes("a", "b", "c")

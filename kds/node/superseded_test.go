@@ -116,7 +116,7 @@ func TestRepeatedGrant(t *testing.T) {
 
 // A follower is superseded by a boot that never votes, and then the other nodes crash. It may hold the last copy of the roots,
 // so it must keep running however long its peers are silent.
-func TestSilenceDestroysNoRoots(t *testing.T) {
+func TestSupersededNodeKeepsRunningIfPeersAreSilent(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -148,7 +148,7 @@ func TestSilenceDestroysNoRoots(t *testing.T) {
 }
 
 // As long as a superseded boot is a voter, no peer tells it that it was removed.
-func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
+func TestSupersededVoterIsNotToldItWasRemoved(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -169,7 +169,7 @@ func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 }
 
 // The host impersonates a peer, and sends the refusal that would make a superseded boot exit. The node does not accept it.
-func TestForgedRemovalIsNotBelieved(t *testing.T) {
+func TestForgedRemovalIsIgnored(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	nodes := s.startNodes("a", "b")

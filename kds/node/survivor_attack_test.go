@@ -111,7 +111,7 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 // A survivor was partitioned while the operators revoked its build, so it presents an older node policy. A recovery with
 // MinNodePolicy refuses it at once. Otherwise the recovery learns of the revocation from the archives, trusts neither the
 // survivor's log nor its stop, and continues from an archive.
-func TestExpelledSurvivorThatHidesIt(t *testing.T) {
+func TestSurvivorCannotHideItsRevocation(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)
@@ -202,7 +202,7 @@ func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 }
 
 // A raised fence does not prove a stop. The store accepts entries until it has shut down, and the host can delay that.
-func TestFenceAloneIsNoStop(t *testing.T) {
+func TestFenceDoesNotProveAStop(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)
@@ -223,7 +223,7 @@ func TestFenceAloneIsNoStop(t *testing.T) {
 
 // The operators accept lost entries while the archives are still encrypted. The survivor's roots then reveal a longer archive.
 // The acceptance does not cover that loss, so the operators must sign again.
-func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
+func TestLossRevealedLaterNeedsANewAcceptance(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)
@@ -350,7 +350,7 @@ func TestNewerArchiveWithOtherOperators(t *testing.T) {
 
 // Any genuine boot may ask a survivor to decrypt archives. It gets no roots without the operators' signatures, and nothing at
 // all from a cluster with a quorum.
-func TestOpeningArchivesGivesNothingElse(t *testing.T) {
+func TestDecryptingArchivesRevealsNoRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)

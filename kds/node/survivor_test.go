@@ -22,7 +22,7 @@ import (
 
 // Two of three nodes crash. The survivor hands its roots to the enclave that the operators name, so no shares are needed. It is
 // then fenced permanently, old keys are unchanged, and its machine can join the new epoch.
-func TestSurvivorComesFirst(t *testing.T) {
+func TestRecoveryFromASurvivorNeedsNoShares(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)
@@ -373,7 +373,7 @@ func (j slowJudge) verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) erro
 // The host hides a live quorum until the operators have signed, and reconnects it while the survivor stops. The survivor then
 // has entries beyond the statement, so it hands nothing over, but stays stopped. A new statement for a higher epoch includes
 // those entries.
-func TestSurvivorThatWentOn(t *testing.T) {
+func TestSurvivorAheadOfTheStatementHandsNothingOver(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newSurvivorSite(t)

@@ -12,7 +12,7 @@ import (
 
 // A policy drops its oldest statements, but never the document in force. When the shared capacity is full, no policy can be
 // created.
-func TestPolicyRoom(t *testing.T) {
+func TestPolicyStorageIsBounded(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
 	for n := range 80 {
@@ -37,7 +37,7 @@ func TestPolicyRoom(t *testing.T) {
 
 // When one team has filled the capacity for policies, other approvers can still propose, reject and approve a change that
 // revokes a build. New policies and large ones cannot use the reserve for that.
-func TestRoomForRevocations(t *testing.T) {
+func TestCapacityIsReservedForRevocations(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
 	large := func(builds int) func(*govern.Document) {
@@ -82,7 +82,7 @@ func TestRoomForRevocations(t *testing.T) {
 }
 
 // No binding can use all rollback registers. Constraints, which anybody can invent, leave half of the capacity to policies.
-func TestRoomForRegisters(t *testing.T) {
+func TestNoBindingCanUseAllRegisters(t *testing.T) {
 	t.Parallel()
 	var s registers
 	swaps := func(binding uint16, name int, governed bool) error {

@@ -55,7 +55,7 @@ func advanceTimeFloor(t testing.TB, m *Machine, step uint64, at int64) {
 
 // Enclaves without a policy cannot exceed a node's quota, whatever its host does with clocks, restarts and snapshots. Policies
 // and the other node are not affected.
-func TestStrangersFillTheirQuota(t *testing.T) {
+func TestEnclavesWithoutAPolicyCannotExceedTheQuota(t *testing.T) {
 	t.Parallel()
 	const hour = 3600
 	m, now := machineWithQuotas(t)

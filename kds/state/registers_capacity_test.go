@@ -9,7 +9,7 @@ import (
 )
 
 // Debug enclaves have a separate limit on rollback registers, so they cannot exhaust the capacity of production enclaves.
-func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
+func TestDebugEnclavesHaveASeparateRegisterLimit(t *testing.T) {
 	t.Parallel()
 	var s registers
 	s.beginBatch()
@@ -91,7 +91,7 @@ func TestDebugLimitAndDropNeedTheirLevel(t *testing.T) {
 
 // An attacker fills the binding limit by spelling one constraint in many ways. Dropping those bindings frees the capacity. The
 // test uses the debug capacity because it is small; the capacity for constraints follows the same rule.
-func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
+func TestDroppingBindingsFreesCapacity(t *testing.T) {
 	var s registers
 	swap := func(binding int) error {
 		s.beginBatch()

@@ -302,7 +302,7 @@ func TestRegistersAfterALoss(t *testing.T) {
 }
 
 // Operators confirm the registers of constraints, and approvers those of their policy.
-func TestPeopleConfirmRegisters(t *testing.T) {
+func TestOperatorsAndApproversConfirmRegisters(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
 	p := ordersPolicy(t, m)

@@ -137,7 +137,7 @@ func debugHold(m *Machine, binding int, name string) *PutDebugHold {
 }
 
 // Debug enclaves that invent constraints fill only their own capacity for holds. Production enclaves still get holds.
-func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
+func TestDebugEnclavesHaveASeparateHoldLimit(t *testing.T) {
 	t.Parallel()
 	m, binding := machineWithPolicy(t), 0
 	for mustApply(t, m, debugHold(m, binding, "db")).(Holding).Err == nil {

@@ -158,7 +158,7 @@ func TestFork(t *testing.T) {
 }
 
 // A watcher that has seen a longer log rejects one that was restored from a backup.
-func TestBack(t *testing.T) {
+func TestWatcherRejectsARolledBackLog(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).growTo(t, "", 300)
 	p, old := newPublisher(t), newPublisher(t)
@@ -240,7 +240,7 @@ func TestRecovery(t *testing.T) {
 
 // Lost leaves are counted from the old epoch's last published head, not from the head that the watcher last saw. That published
 // head must not be rolled back.
-func TestLossSinceTheLastLook(t *testing.T) {
+func TestLossIsCountedFromTheLastPublishedHead(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).growTo(t, "", 100)
 	p := newPublisher(t)

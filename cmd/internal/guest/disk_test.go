@@ -123,7 +123,7 @@ func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 
 // The host can offer a disk that was formatted without --integrity, earlier or by an older image. The guest must refuse it, because
 // all later writes would lack checksums.
-func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
+func TestIntegrityFlagRefusesADiskWithoutChecksums(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
 	guest := s.launchGuest("honest")

@@ -25,7 +25,7 @@ import (
 )
 
 // checkBinding refuses a disk whose key the host might also have, and another disk of the same guest.
-func TestJudge(t *testing.T) {
+func TestCheckBinding(t *testing.T) {
 	t.Parallel()
 	k := &session{clusterID: api.ID{1}, image: "TD:aa RTMR1:bb RTMR2:cc SEC:STALE", policy: "POLICY:ours"}
 	good := luks.Binding{ClusterID: api.ID{1}, Constraint: k.policy, Name: "disk/data", Purpose: diskPurpose, Version: api.Version{Generation: 1, Counter: 1}}

@@ -52,7 +52,7 @@ func TestLockedMapDecidesNoAcceptance(t *testing.T) {
 }
 
 // The app cannot see whether the approvers have accepted a restore of a locked map, so it must not hand out a key.
-func TestAppDoesNotStartBesideAMapInAnUnknownState(t *testing.T) {
+func TestAppDoesNotStartIfAMapsStateIsUnknown(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")

@@ -324,7 +324,7 @@ func TestAWriteOutlastsAnOutage(t *testing.T) {
 }
 
 // The host runs two instances from copies of one disk. The first to write continues. The other sends no response, and stops.
-func TestTwins(t *testing.T) {
+func TestOnlyTheFirstCloneToWriteContinues(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
 	m := site.Machine("m")

@@ -306,9 +306,9 @@ func (c *customer) sendOrder(t testing.TB, box *mailbox.Box, body string) (taken
 	return reply.Code == wire.OK, reply.Code == wire.OK || reply.Code == wire.Failed
 }
 
-// TestLetterPowerLoss cuts the power at each disk operation while messages change a map, a file and a database. All three must
+// TestMessagesAreAtomicAcrossPowerLoss cuts the power at each disk operation while messages change a map, a file and a database. All three must
 // then have the same messages: each acknowledged one, perhaps one with an unknown outcome, and none that failed.
-func TestLetterPowerLoss(t *testing.T) {
+func TestMessagesAreAtomicAcrossPowerLoss(t *testing.T) {
 	t.Parallel()
 	key, err := mail.NewIdentity(storeOptions(t, nil).Key)
 	mustSucceed(t, err)

@@ -275,7 +275,7 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 
 // Short calls rarely wait beside many CPU-bound programs, once the scheduler knows their demand. Each of those gets little processor
 // time, so waiting must count as demand, or they would all get priority. The processors are simulated.
-func TestNeighboursOfCrowds(t *testing.T) {
+func TestShortCallsRarelyWaitForCPUBoundPrograms(t *testing.T) {
 	t.Parallel()
 	for name, long := range map[string]time.Duration{"until the deadline": time.Second, "again and again": 20 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {

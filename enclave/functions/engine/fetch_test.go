@@ -225,7 +225,7 @@ func TestHostileFetches(t *testing.T) {
 }
 
 // A call that waits for a server releases its slot, so another can run even with a concurrency of 1.
-func TestSleepersLeaveTheirPlace(t *testing.T) {
+func TestWaitingCallReleasesItsSlot(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})

@@ -104,7 +104,7 @@ func buildRustKit(t *testing.T) []byte {
 }
 
 // Plugins in C, Go and Rust behave as they do in Extism's own runtime, apart from the listed differences.
-func TestModulesBesideExtism(t *testing.T) {
+func TestModulesMatchExtism(t *testing.T) {
 	testtier.Release(t)
 	dir := t.TempDir()
 	// The last stable version, 1.0.3, lacks imports of today's kits.

@@ -87,7 +87,7 @@ func TestSharesInOrder(t *testing.T) {
 }
 
 // With a single slot, an owner waits for only one claim of each other owner, however many they have queued.
-func TestOwnersTakeTurnsAtOnePlace(t *testing.T) {
+func TestOwnersShareOneSlotFairly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, served := NewShares[rune](1), make(chan rune)
 		for _, owner := range "aaaabbbc" {

@@ -43,7 +43,7 @@ func TestRetriesUntilTimeout(t *testing.T) {
 }
 
 // classifyError maps each database error to a sentinel, and decides whether to retry.
-func TestJudge(t *testing.T) {
+func TestClassifyError(t *testing.T) {
 	server := func(code string) error { return &pgconn.PgError{Code: code, SeverityUnlocalized: "ERROR"} }
 	for _, c := range []struct {
 		name   string

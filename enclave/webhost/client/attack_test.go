@@ -119,7 +119,7 @@ func TestHostShowsAnotherKey(t *testing.T) {
 }
 
 // The host truncates, joins, misroutes and replays genuine messages. The app still gets each one once and in order.
-func TestHostPlaysWithLetters(t *testing.T) {
+func TestHostCannotReplayOrReorderMessages(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	seen := w.tapTraffic(nil)
@@ -170,7 +170,7 @@ func TestHostPlaysWithLetters(t *testing.T) {
 }
 
 // The host reports a failure, and delivers the message after its sender has abandoned it. The app must not get it.
-func TestHostHoldsALetterBack(t *testing.T) {
+func TestAbandonedMessageCannotBeDeliveredLate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ada := w.newUser(nil, nil)
@@ -289,7 +289,7 @@ func TestHostDropsAStreamedAnswer(t *testing.T) {
 }
 
 // Clients detect a rollback of the app's store with their next message or poll, even after their own restart.
-func TestHostPutsTheStoreBack(t *testing.T) {
+func TestSendersDetectAStoreRollback(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	writer, reader := w.newUser(nil, nil), w.newUser(nil, nil)

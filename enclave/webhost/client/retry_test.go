@@ -194,7 +194,7 @@ func (k *recordingHost) Deliver(ctx context.Context, letter io.Reader) (_ io.Rea
 
 // A full app cannot record that it has refused a new sender's message, so the host can deliver it once there is capacity. The
 // sender must therefore be told that the outcome is unknown. The test runs in fake time.
-func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
+func TestRefusalByAFullAppHasAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for name, replayed := range map[string]bool{"the host delivers it later": true, "the client gives it up": false} {
 		t.Run(name, func(t *testing.T) {

@@ -134,7 +134,7 @@ func bothKinds(t *testing.T, test func(*testing.T, *rotatingApp, *client.Client)
 	}
 }
 
-func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
+func TestClientsUseTheNewKeyAfterOneMessage(t *testing.T) {
 	t.Parallel()
 	bothKinds(t, func(t *testing.T, r *rotatingApp, c *client.Client) {
 		readable := r.eavesdropWithCurrentKey()
@@ -152,7 +152,7 @@ func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
 	})
 }
 
-func TestLettersAndPostsOutliveARetirement(t *testing.T) {
+func TestMessagesAndPostsSurviveKeyRetirement(t *testing.T) {
 	t.Parallel()
 	bothKinds(t, func(t *testing.T, r *rotatingApp, c *client.Client) {
 		r.appendText(c, "a", "a")

@@ -67,7 +67,7 @@ var unrecordedRefusals = map[wire.Code]func(*mailbox.Config){
 
 // The host gets a message refused by an older build or a wrong clock, and keeps it for later. The sender must be told that the
 // outcome is unknown.
-func TestHostKeepsARefusedLetter(t *testing.T) {
+func TestReplayableRefusedMessageHasAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	for code, refusing := range unrecordedRefusals {
 		for name, replayed := range map[string]bool{"the host delivers it later": true, "the client gives it up": false} {
@@ -121,7 +121,7 @@ func (h doubleDeliveryHost) Deliver(ctx context.Context, letter io.Reader) (io.R
 }
 
 // If the host shows a refusal of a message that was already applied, the client still reports success.
-func TestHostShowsARefusalOfATakenLetter(t *testing.T) {
+func TestAppliedMessageSucceedsDespiteARefusal(t *testing.T) {
 	t.Parallel()
 	for code, refusing := range unrecordedRefusals {
 		s := newShop(t)

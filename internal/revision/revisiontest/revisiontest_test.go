@@ -9,7 +9,7 @@ import (
 type embedded struct{}
 
 // A checker that cannot fail proves nothing: each field but the first ones breaks one rule.
-func TestJudge(t *testing.T) {
+func TestCheckerFindsEachBrokenRule(t *testing.T) {
 	t.Parallel()
 	type message struct {
 		Old     string `json:"old"`

@@ -38,7 +38,7 @@ func TestReformattedKeysSign(t *testing.T) {
 
 // A field such as max_age could smuggle in a constraint token that the description does not show. PlanOf must refuse such a statement,
 // even if the cluster has accepted it, so that no approver signs it.
-func TestNobodySignsSmuggledTokens(t *testing.T) {
+func TestPlanRefusesSmuggledTokens(t *testing.T) {
 	t.Parallel()
 	for age, want := range map[string]error{"P90D": nil, "P90D C:" + strings.Repeat("ee", 32): govern.ErrDocument} {
 		d := exampleDocument()

@@ -12,7 +12,7 @@ import (
 
 // After a member of epoch 2 has named the leader, the client for that leader requires epoch 2 too. Otherwise a leader of the previous
 // epoch, kept alive behind a partition, could decide which archives are pruned.
-func TestTheLeaderIsOfTheEpochThatWasSeen(t *testing.T) {
+func TestLeaderClientRequiresTheObservedEpoch(t *testing.T) {
 	t.Parallel()
 	target := &connect.Target{File: &clusterfile.File{ClusterID: api.ID{1}}, Root: attest.IntelRoot()}
 	member, err := client.New(client.Config{ClusterID: target.File.ClusterID, Endpoints: []string{"127.0.0.1:1"}, Root: target.Root, MinEpoch: 2})

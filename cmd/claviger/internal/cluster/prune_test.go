@@ -14,7 +14,7 @@ import (
 
 // Pruning requires a status from the leader of a running epoch, whose voters are exactly its members. In any other state, an archive
 // that looks obsolete may hold committed entries that a recovery needs.
-func TestRuling(t *testing.T) {
+func TestPruneNeedsTheLeaderOfAStableCluster(t *testing.T) {
 	t.Parallel()
 	lag := uint64(0)
 	healthyCluster := func() api.Cluster {
@@ -44,7 +44,7 @@ func TestRuling(t *testing.T) {
 
 // Pruning keeps all archives of a current member, and recently modified ones. It refuses a directory without any member's archive,
 // which may belong to another cluster.
-func TestJudgeArchives(t *testing.T) {
+func TestPruneKeepsCurrentAndRecentArchives(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	id := func(b byte) raftstore.ServerID { return raftstore.ServerID{b} }

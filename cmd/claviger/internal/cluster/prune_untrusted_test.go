@@ -38,7 +38,7 @@ func (g *runningCluster) wantKept(what string, dirs ...string) {
 
 // 'cluster prune' does not follow symbolic links. It also does not trust a node whose build was revoked, although 'cluster status'
 // still talks to such a node so that the operators can correct the node policy.
-func TestPruneBelievesMembersOfThePolicyAlone(t *testing.T) {
+func TestPruneDistrustsLinksAndRevokedNodes(t *testing.T) {
 	t.Parallel()
 	g := newRunningCluster(t)
 	var c api.Cluster

@@ -11,7 +11,7 @@ import (
 
 // A host can edit an app's log, so that the command for accepting a backup names the register that hands the app's data to a policy.
 // The text that operators review must therefore tell a handover from a backup.
-func TestHandingOverIsNoBackup(t *testing.T) {
+func TestHandoverIsNotDescribedAsABackup(t *testing.T) {
 	t.Parallel()
 	id := api.ID{1}
 	for name, what := range map[string]string{app.HeirRegister + "notes": "the app notes", functions.HeirRegister: "all projects of function hosts"} {

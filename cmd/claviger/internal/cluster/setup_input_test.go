@@ -138,7 +138,7 @@ func wantRefusal(t *testing.T, err error, text string) {
 
 // Two operators begin a bootstrap on one node, each from a different folder. The second can take the node over only until it has root
 // secrets, and signatures for the two genesis statements never mix.
-func TestTwoPeopleBeginAFounding(t *testing.T) {
+func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSetupFixture(t)
@@ -175,7 +175,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 }
 
 // The setup endpoint refuses unauthenticated clients, invalid orders, and paths outside the files that it may transfer.
-func TestDoorRefusesBadInput(t *testing.T) {
+func TestSetupEndpointRefusesBadInput(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s, ctx := newSetupFixture(t), t.Context()

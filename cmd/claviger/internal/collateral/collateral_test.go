@@ -115,7 +115,7 @@ func TestCollateralCannotForgeOutputRows(t *testing.T) {
 
 // A malicious host could send a claviger-dev folder together with its request for recovery shares. With that simulated root of trust
 // it could forge any quote, so a ceremony trusts a simulator only if --sim names it.
-func TestCeremoniesTakeOnlyANamedWorld(t *testing.T) {
+func TestCeremoniesTrustOnlyAnExplicitSimulator(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir(simworld.DevDirectory, 0o700); err != nil {
 		t.Fatal(err)

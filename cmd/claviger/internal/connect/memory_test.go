@@ -13,7 +13,7 @@ import (
 )
 
 // Memory keeps the newest epoch and node policy that it has seen. After that, it refuses a node with older ones.
-func TestMemoryNeverGoesBack(t *testing.T) {
+func TestMemoryRefusesOlderEpochsAndNodePolicies(t *testing.T) {
 	t.Chdir(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		survivor, restored := restoreBesideSurvivor(t)

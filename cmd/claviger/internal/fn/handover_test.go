@@ -128,7 +128,7 @@ func (f *functionHosts) backupManifest(files string) []byte {
 
 // Projects are handed over only to the policy that the operators have named. A malicious host cannot open a copy of the earlier files
 // with its own policy, with another build, or with the old build after the handover.
-func TestProjectsGoWhereOperatorsSay(t *testing.T) {
+func TestHandoverGoesOnlyToTheNamedPolicy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)

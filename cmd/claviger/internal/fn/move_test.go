@@ -22,7 +22,7 @@ import (
 
 // The migration script exports all of a project's data and its key, and any client can call a deployed function. So every function of
 // the script, which stays at the old host, must refuse a caller who is not the owner.
-func TestMovedDataIsTheOwners(t *testing.T) {
+func TestMigrationScriptServesOnlyTheOwner(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)

@@ -15,7 +15,7 @@ import (
 
 // A project from an untrusted repository may contain symbolic links. 'fn build' must not follow them to overwrite files outside the
 // project.
-func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
+func TestBuildWritesNothingOutsideTheProject(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Out: io.Discard, Err: io.Discard}
 	for name, plant := range map[string]func(dir, home string) error{
@@ -53,7 +53,7 @@ func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
 
 // An untrusted project must not upload the user's private files. A bundle outside the project's folder is read only if its real file
 // name is that of a code file.
-func TestProjectsOfOthersTakeCodeOnly(t *testing.T) {
+func TestUntrustedProjectCannotUploadPrivateFiles(t *testing.T) {
 	t.Parallel()
 	top := t.TempDir()
 	dir, home := filepath.Join(top, "project"), filepath.Join(top, "home")

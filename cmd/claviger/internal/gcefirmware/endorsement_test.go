@@ -105,7 +105,7 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-func TestEveryByteCounts(t *testing.T) {
+func TestEveryChangedByteIsRefused(t *testing.T) {
 	t.Parallel()
 	raw, root, _ := validEndorsement(t)
 	for i := range raw {

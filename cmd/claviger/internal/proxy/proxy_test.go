@@ -83,7 +83,7 @@ func wantProblem(t *testing.T, w *httptest.ResponseRecorder, want string) {
 
 // A request with a wrong token, from a browser, or for another host name never reaches the project. For a worker, the proxy's own
 // errors all have the status 502.
-func TestStrangersAreRefused(t *testing.T) {
+func TestUnauthorizedRequestsAreRefused(t *testing.T) {
 	for _, c := range [][3]string{
 		{tokenHeader, "", "403 wrong_token"}, {tokenHeader, "tt", "403 wrong_token"},
 		{"Origin", "https://evil.example", "403 browser_refused"}, {"Origin", "null", "403 browser_refused"}, {"Origin", "", "403 browser_refused"},

@@ -151,7 +151,7 @@ func TestForgedInterruptionChangesNoLiveRoot(t *testing.T) {
 	})
 }
 
-func TestReadStatementIsNoCreation(t *testing.T) {
+func TestReadStatementCannotCreateAPolicy(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(false, func() {})
 		cluster := s.nodes.Pins.ClusterID

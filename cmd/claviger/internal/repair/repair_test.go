@@ -163,7 +163,7 @@ func withoutJournals(run func()) {
 }
 
 // If a lost version was created again with another root, the repair restores the original root only on request.
-func TestOtherRootOfALiveCounterIsAQuestion(t *testing.T) {
+func TestOriginalRootIsRestoredOnlyOnRequest(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string

@@ -228,7 +228,7 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 
 // A 'key enable' after the repair is a new decision. The repair must not mistake it for the repetition of a lost one, and disable the
 // version again.
-func TestLaterEnableIsNoRepetition(t *testing.T) {
+func TestRepairDoesNotUndoALaterEnable(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")

@@ -11,7 +11,7 @@ import (
 
 // Approvers revoke a build and change its password, and a recovery loses both changes. If a writer then stores the new password
 // again, the revoked build must not be able to read it.
-func TestAWriterAloneGivesNothingToABuildOfALostShutOut(t *testing.T) {
+func TestLostRevocationDoesNotExposeARewrittenSecret(t *testing.T) {
 	c, pipeline := NewCluster(t), governtest.New(2)
 	broken := c.Guest("shop", "1h")
 	letIn := func(build string) {

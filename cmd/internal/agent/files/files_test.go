@@ -322,7 +322,7 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 }
 
 // Other local users must not be able to read or change the agent's files, replace its directory, or redirect its signals.
-func TestWhatAStrangerTries(t *testing.T) {
+func TestOtherUserIsRefused(t *testing.T) {
 	const group = 4242
 	agenttest.AsNobody(t, nil, func() {})
 	w := newFixture(t)

@@ -73,7 +73,7 @@ func TestRenewalByElapsedTime(t *testing.T) {
 }
 
 // During a cluster outage, the certificate stays in use until it expires. The agent gets a new one soon after the outage.
-func TestClusterAwayForAnHour(t *testing.T) {
+func TestLongClusterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
 		d := startRenewal(t, f)

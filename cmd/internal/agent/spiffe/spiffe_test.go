@@ -205,7 +205,7 @@ func TestSlowCallers(t *testing.T) {
 }
 
 // A local user outside the configured group must not obtain a certificate, replace the socket, or use up the agent's connections.
-func TestWhatAStrangerTries(t *testing.T) {
+func TestOtherUserIsRefused(t *testing.T) {
 	testtier.Long(t) // it compares the real time with the agent's timeout
 	const group = 4242
 	w := newFixture(t)

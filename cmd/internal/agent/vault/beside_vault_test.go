@@ -54,8 +54,8 @@ func TestPageListsTheDifferencesFromVault(t *testing.T) {
 	}
 }
 
-// TestBesideVault sends the same requests to the agent and to a genuine Vault.
-func TestBesideVault(t *testing.T) {
+// TestSameAsVault sends the same requests to the agent and to a genuine Vault.
+func TestSameAsVault(t *testing.T) {
 	testtier.Release(t)
 	genuine, ours := startGenuineVault(t), startComparedAgent(t)
 	cases, rows := readCases(t)

@@ -68,7 +68,7 @@ func (w *fixture) setMinVersion(oldest int) {
 
 // Ciphertext and signatures stay usable through a rotation, a recovery that loses it, and the repair, until their version is
 // retired.
-func TestLifeOfTransit(t *testing.T) {
+func TestKeyLifecycle(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	cluster := agenttest.NewCluster(t)

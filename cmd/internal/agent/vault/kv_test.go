@@ -131,7 +131,7 @@ func TestCacheIsBounded(t *testing.T) {
 }
 
 // After its build is revoked, the agent serves neither cached secrets nor keys, until the policy allows it again.
-func TestShutOutBetweenTwoReads(t *testing.T) {
+func TestRevocationClearsCache(t *testing.T) {
 	withFixture(t, func(w *fixture) {
 		w.putSecret("db", 1, "hunter2")
 		w.wantReply(200, "hunter2", "GET secret/data/db")
@@ -157,7 +157,7 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 }
 
 // During a cluster outage, the agent serves cached secrets and keys for agent.DefaultOffline, and then returns 503.
-func TestClusterAwayForAnHour(t *testing.T) {
+func TestLongClusterOutage(t *testing.T) {
 	withFixture(t, func(w *fixture) {
 		w.putSecret("db", 1, "hunter2")
 		w.wantReply(200, "hunter2", "GET secret/data/db")

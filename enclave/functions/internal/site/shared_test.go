@@ -143,7 +143,7 @@ func foreignProject(s *Shared) (id wire.ProjectID) {
 
 // A relay header that does not decrypt makes a host ask the cluster for a newer key. Even if more forged headers arrive than may
 // wait for that answer, only the owning host serves the requests.
-func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
+func TestForgedRelayHeadersDoNotChangeRouting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		n.addHost()

@@ -103,7 +103,7 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 
 // The host hides the newest epoch's archives. Its roots still prove that it existed, so the operators must accept the loss, and
 // cannot reuse its number.
-func TestRootsTellOfAHiddenEpoch(t *testing.T) {
+func TestRootsRevealAHiddenEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.servers = []api.ID{a}

@@ -13,7 +13,7 @@ import (
 
 // The newest history lists a server without a slot, because the slot was removed. An older history, which may become the source,
 // still has that slot. The report must name it, because that state rejects a statement without it.
-func TestSlotThatOneHistoryKnows(t *testing.T) {
+func TestReportNamesASlotFromAnOlderHistory(t *testing.T) {
 	t.Parallel()
 	x := raftstore.ServerID{9}
 	removed := &History{Server: api.ID{1}, Epoch: 1, members: []state.Member{{Slot: "a", ServerID: api.ID{1}}},
@@ -120,7 +120,7 @@ func TestExpelledSurvivor(t *testing.T) {
 	}
 }
 
-func TestEndsAreOrderedAsElectionsDo(t *testing.T) {
+func TestLogPositionsAreOrderedByTermThenIndex(t *testing.T) {
 	t.Parallel()
 	e := LogPosition{Index: 5, Term: 5}
 	for other, behind := range map[LogPosition]bool{{5, 5}: false, {6, 5}: true, {4, 5}: false, {1, 6}: true, {9, 4}: false} {

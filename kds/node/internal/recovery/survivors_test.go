@@ -255,7 +255,7 @@ func TestAcceptWithASurvivor(t *testing.T) {
 }
 
 // A server that still answers cannot be declared destroyed.
-func TestDestroyedAndAnswers(t *testing.T) {
+func TestLiveServerCannotBeDeclaredDestroyed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	s := w.startSurvivor(1, 1, 2)
