@@ -93,8 +93,9 @@ export async function read() { return new Uint8Array(await crypto.subtle.decrypt
 	if out, _ := m.runFn(0, "call", "read"); strings.TrimSpace(out) != "7" {
 		t.Fatalf("read before the migration = %q, want 7", out)
 	}
-	if got, output := moveAndCall(m, "read"); got != "7" {
-		t.Errorf("read after the migration (%s) = %s, want 7", output, got)
+	m.moveProject()
+	if out, _ := m.runFn(0, "call", "read"); strings.TrimSpace(out) != "7" {
+		t.Errorf("read after the migration = %q, want 7", out)
 	}
 }
 
@@ -121,20 +122,9 @@ func TestNearlyFullProjectMoves(t *testing.T) {
 export const last = async () => (await kv.get('picture/5', 'bytes'))[0];`)
 	m.runFn(0, "deploy")
 	m.runFn(0, "call", "fill")
-	m.replaceSetting("host", "host: "+m.hosts[1])
-	var code int
-	var errs string
-	for range 3 {
-		if code, _, errs = runClaviger(t, m.env, "fn", "move", "--dir", m.projectPath(""), "--from", m.hosts[0], "--timeout", "5m"); code == 0 {
-			break
-		}
-	}
-	serving := m.hosts[0]
-	if code == 0 {
-		serving = m.hosts[1]
-	}
-	if _, out, _ := runClaviger(t, m.env, "fn", "call", "--dir", m.projectPath(""), "--host", serving, "last"); strings.TrimSpace(out) != "1" {
-		t.Errorf("after three tries no host serves the project; the command says: %s", errs)
+	m.moveProject()
+	if out, _ := m.runFn(0, "call", "last"); strings.TrimSpace(out) != "1" {
+		t.Errorf("the last entry at the new host begins with %q, want 1", out)
 	}
 }
 

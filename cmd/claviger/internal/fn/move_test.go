@@ -133,7 +133,7 @@ func (m *testMigration) replaceSetting(key, line string) {
 func (m *testMigration) countVisit() {
 	m.t.Helper()
 	m.visits++
-	if out, _ := m.runFn(0, "call", "--host", m.hosts[0], "visit", "ada"); !strings.Contains(out, fmt.Sprint(m.visits)) {
+	if out, _ := m.runFn(0, "call", "--host", m.hosts[0], "visit", "ada"); strings.TrimSpace(out) != fmt.Sprint(m.visits) {
 		m.t.Fatalf("the visit counter is %q, want %d", out, m.visits)
 	}
 }
