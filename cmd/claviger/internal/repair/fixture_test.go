@@ -183,6 +183,16 @@ func (s *testCluster) workloadClient(build string) *client.Client {
 
 func (s *testCluster) policyConstraint() string { return "POLICY:" + s.policy.String() }
 
+// mustGetKey is like requestKey, but fails the test if the build is refused.
+func (s *testCluster) mustGetKey(build string, counter uint64) string {
+	s.t.Helper()
+	key := s.requestKey(build, counter)
+	if key == "" {
+		s.t.Fatalf("the build %q is refused version 1.%d, want a key", build, counter)
+	}
+	return key
+}
+
 // requestKey returns version 1.counter of a key, or "" if the build is refused.
 func (s *testCluster) requestKey(build string, counter uint64) string {
 	c := s.workloadClient(build)

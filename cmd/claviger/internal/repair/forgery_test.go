@@ -142,7 +142,8 @@ func TestForgedInterruptionChangesNoLiveRoot(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(false, func() {})
 		s.proposeAndApprove(s.allowCommand("new"))
-		p, before := s.readPolicy(), s.requestKey("new", 1)
+		p := s.readPolicy()
+		before := s.mustGetKey("new", 1)
 		s.forgeChain(p, mallory, govern.Statement{Kind: govern.RotateKeys, Epoch: p.Epoch, Counter: 1, Generation: 1})
 		clitest.Write(s.t, "edited", editJournal("alice.journal", func(e *journal.Entry) { e.Epoch, e.RootID = 1, api.ID{} }))
 		if r := s.runRepair("acme/shop --with forged --with edited" + bothKeys); len(r.Steps) > 0 || len(r.Questions) != 1 || s.requestKey("new", 1) != before {

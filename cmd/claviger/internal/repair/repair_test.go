@@ -138,7 +138,10 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
-		s.loseChanges(false, func() { s.proposeAndApprove("key rotate acme/shop"); before = s.requestKey("new", 2) })
+		s.loseChanges(false, func() {
+			s.proposeAndApprove("key rotate acme/shop")
+			before = s.mustGetKey("new", 2)
+		})
 		s.expectExit(1, "key rotate acme/shop --generation 2"+bothKeys, "claviger repair")
 		s.proposeAndApprove("key rotate acme/shop")
 		if s.requestKey("new", 2) != before {
@@ -167,7 +170,10 @@ func TestOriginalRootIsRestoredOnlyOnRequest(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
-		s.loseChanges(false, func() { s.proposeAndApprove("key rotate acme/shop"); before = s.requestKey("new", 2) })
+		s.loseChanges(false, func() {
+			s.proposeAndApprove("key rotate acme/shop")
+			before = s.mustGetKey("new", 2)
+		})
 		withoutJournals(func() { s.proposeAndApprove("key rotate acme/shop") })
 		r := s.runRepair("acme/shop" + bothKeys)
 		if len(r.Steps) > 0 || len(r.Questions) != 1 {
