@@ -112,7 +112,8 @@ func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (f
 		return err
 	}
 	if write == "" {
-		return found, m.View(ctx, look)
+		err = m.View(ctx, look)
+		return found, err
 	}
 	err = m.Update(ctx, func(tx *persist.Tx) error { return errors.Join(look(tx), tx.Put(name, []byte(write))) })
 	return found, err
