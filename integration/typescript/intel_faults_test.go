@@ -267,13 +267,21 @@ func crlFaults() map[string]forgery {
 func documentFaults(t *testing.T) map[string]forgery {
 	faults := map[string]forgery{}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		add := func(name string, pairs ...string) {
-			faults[fmt.Sprintf("%s, %s", name, tee)] = forgery{tee: tee, document: func(text string) string {
-				if !strings.Contains(text, pairs[0]) { // the change is for the other of the two documents
-					return text
-				}
-				return strings.Replace(text, pairs[0], pairs[1], 1)
-			}}
+		add := func(name, old, with string) {
+			found := false // in either of the two documents
+			faults[fmt.Sprintf("%s, %s", name, tee)] = forgery{
+				tee: tee,
+				document: func(text string) string {
+					found = found || strings.Contains(text, old)
+					return strings.Replace(text, old, with, 1)
+				},
+				afterSigning: func(quote []byte, _ *attest.Collateral) []byte {
+					if !found {
+						t.Errorf("%s, %s: neither document has %q to replace", name, tee, old)
+					}
+					return quote
+				},
+			}
 		}
 		add("good: an unknown key", `"fmspc"`, `"new":[{"a":null,"b":[true,-1.5e3,"\u00e4\n"]}],"fmspc"`)
 		add("good: white space that is signed", `"fmspc":`, "\"fmspc\" :\r\n\t ")
