@@ -165,7 +165,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 }
 
 // TestConsoleIsNotHealthyWhileAPassphraseIsPending simulates a console command that waits for a key's passphrase, so that the request for
-// policies hangs. The page must mark the policies as outdated, and explain why.
+// policies hangs. The page must mark the policies as outdated and explain why, and its summary must not say "Healthy".
 func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -181,6 +181,8 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 		switch r.URL.Path {
 		case "/data/policies":
 			<-r.Context().Done()
+		case "/data/cluster":
+			_, _ = io.WriteString(w, `{"name": "test", "health": [], "operators": [], "cluster": {"cluster_id": "00", "log_size": 0, "members": [], "node_policy": []}}`)
 		case "/data/functions":
 			_, _ = io.WriteString(w, `{"hosts": [], "projects": [], "refusals": []}`)
 		case "/data/waits":
@@ -205,6 +207,11 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 		})`, &notice))
 	if err != nil || !strings.Contains(notice, "may ask for your key") {
 		t.Errorf("the policies are marked with %q (error %v), want a hint about the key prompt", notice, err)
+	}
+	var summary string
+	b.MustEval(t, "document.getElementById('summary').textContent", &summary)
+	if strings.HasPrefix(summary, "Healthy") {
+		t.Errorf("the summary is %q although the policies are unknown", summary)
 	}
 	// When the command exits, the page must replace its last summary with "No answer".
 	gone.Store(true)
