@@ -17,6 +17,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
+// Each TestOurs… test repeats an attack that succeeds against plain hashicorp/raft in the TestStock… test of the same name, and
+// checks that it fails against this package. faulttest.Outcome compares its text with the attack's row in DESIGN.md.
+
+// The library counts the error text "unexpected command" as a granted pre-vote. Here, neither that text nor a refusal makes a
+// server raise its term.
 func TestOursPreVoteText(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		text := []byte("unexpected command")
@@ -75,12 +80,14 @@ func (d *liarDialer) Dial(context.Context, ServerID, string) (net.Conn, error) {
 	return near, nil
 }
 
+// The library repeats a vote to the same address without checking the candidate's log. Here, a restarted candidate has a new id,
+// so it does not get the vote of its previous boot, whether its log is outdated or not.
 func TestOursRepeatedVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		n := net.startNode(t, "v")
 		leaderID, c, next := ServerID{7}, ServerID{8}, ServerID{9}
-		connectAsLeader(t, n, leaderID, c, next) // two boots at one host and port, even if both were voters at once
+		connectAsLeader(t, n, leaderID, c, next) // c and next are two boots at one address; assume the worst, that both are voters
 		vote := func(id ServerID, lastIndex uint64) wireReply {
 			ch := dialAs(n, id)
 			defer ch.Close()
@@ -99,8 +106,9 @@ func TestOursRepeatedVote(t *testing.T) {
 	})
 }
 
-// A channel to a redirected address is refused because the peer's key differs, which kds/node tests. The attack therefore only
-// makes servers unreachable.
+// The host redirects several servers' addresses to one follower, so that the leader counts its replies several times. Such a channel
+// is refused because the peer's key differs, which kds/node tests. The attack therefore amounts to a partition, in which the
+// leader and that follower cannot commit, and the other three can.
 func TestOursRedirected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -113,7 +121,7 @@ func TestOursRedirected(t *testing.T) {
 			t.Fatal("two of five acknowledged a write")
 		}
 		if _, err := a.trans.callPeer(rest[0].id.raftID(), raftAddress(c.id, c.addr), frameVote, nil); !errors.Is(err, ErrPeer) {
-			t.Fatalf("an address that names another server: %v", err)
+			t.Fatalf("an address that names another server: %v; want ErrPeer", err)
 		}
 		mustPropose(t, leaderOf(t, rest...), "right")
 		faulttest.Outcome(t, "a channel opens to the key that is asked for only: two servers count as two")
@@ -141,6 +149,7 @@ func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 	}
 }
 
+// A follower ignores a delayed snapshot that its log already covers, so neither its log nor its state machine is rolled back.
 func TestOursLateSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -163,6 +172,8 @@ func TestOursLateSnapshot(t *testing.T) {
 	})
 }
 
+// The cluster grows from three voters to five. A delayed snapshot does not bring back the old configuration, in which two servers
+// could elect a leader.
 func TestOursLateConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -220,6 +231,8 @@ func connectAsLeader(t *testing.T, n *testNode, leaderID ServerID, voters ...Ser
 	return c
 }
 
+// The host stalls the disk while a heartbeat raises the term to 2, and a vote request for term 3 arrives. The server handles them
+// in order, so its term does not fall back to 2, and it refuses the old leader's entries after the vote.
 func TestOursHeartbeatRace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		archive := &memArchive{}
@@ -257,6 +270,7 @@ func TestOursHeartbeatRace(t *testing.T) {
 	})
 }
 
+// A deposed leader that reaches only a nonvoter refuses reads, because a nonvoter's replies do not count towards a quorum.
 func TestOursNonvoterAcks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -273,7 +287,7 @@ func TestOursNonvoterAcks(t *testing.T) {
 		net.partitionOff(a.id, d.id)
 		mustPropose(t, leaderOf(t, rest...), "new")
 		if !a.IsLeader() {
-			t.Fatal("the old leader has given up: nothing was shown")
+			t.Fatal("the old leader has already stepped down; the test needs it to still act as leader")
 		}
 		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("a deposed leader with a nonvoter: %v; want a refusal", err)

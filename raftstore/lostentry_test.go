@@ -13,8 +13,8 @@ import (
 func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		reaches, compacts bool
-		equal             int
+		reaches, compacts bool // whether the entry reaches the followers, and whether they then compact their logs
+		equal             int  // how many identical entries the next leader commits
 		want              error
 	}{
 		"many are equal to it":   {reaches: true, equal: maxResultsPerHash, want: ErrOutcomeUnknown},
@@ -56,6 +56,7 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 						}
 					}
 				}
+				// Reconnect a: let new replies through, end the partition, and close its old connections so that both sides dial again.
 				net.holdReplies(t, a.id)()
 				net.dropRequests(nil)
 				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
@@ -65,16 +66,16 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 				}
 				want := 1 + c.equal
 				if c.want != nil && !c.reaches {
-					want = 0
+					want = 0 // the entry was lost, but Submit cannot know that, and so must not send it again
 				}
 				time.Sleep(time.Second)
 				for _, n := range nodes {
 					list := n.machine.appliedEntries()
 					if countEntry(list, "mine") != want {
-						t.Errorf("the entry is %d times in %q", countEntry(list, "mine"), list)
+						t.Errorf("the entry is %d times in %q, want %d", countEntry(list, "mine"), list, want)
 					}
 					if c.want == nil && got.result != 1+slices.Index(list, "mine") {
-						t.Errorf("the result is %v", got.result)
+						t.Errorf("Submit returned %v, want the entry's position in %q", got.result, list)
 					}
 				}
 			})

@@ -36,7 +36,7 @@ func TestRollback(t *testing.T) {
 			if restart {
 				source = b.newSource(t, b.newClient(t, nil), with)
 			}
-			b.server.Inject(tc.document, -1, older)
+			b.server.Inject(tc.document, -1, older) // for all responses from now on
 			set, err := source.Refresh(t.Context(), defaultRequest())
 			checkError(t, tc.what, set, err, pcs.ErrRollback)
 			if e, ok := errors.AsType[*pcs.RollbackError](err); !ok || e.What != tc.what || !strings.Contains(err.Error(), "refresh the cache") {
@@ -46,7 +46,7 @@ func TestRollback(t *testing.T) {
 			if set, err = source.Get(t.Context(), defaultRequest()); err != nil || set.Report.Set != good.Report.Set {
 				t.Errorf("after a rollback of the %s, Get did not return the cached set (error: %v)", tc.what, err)
 			}
-			b.server.Inject(tc.document, 0, older)
+			b.server.Inject(tc.document, 0, older) // removes the fault
 			if _, err = source.Refresh(t.Context(), defaultRequest()); err != nil {
 				t.Errorf("%s, the same again: %v", tc.what, err)
 			}
@@ -67,7 +67,7 @@ func TestRollbackOfRecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.skew.Store(int64(40 * day))
-	// The same Intel without the recovery: its documents are newer in every date, and genuine.
+	// The same seed gives the same PKI, but without the TCB recovery. Its documents are newer in every date, and genuine.
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: startTime})
 	if err != nil {
 		t.Fatal(err)

@@ -38,13 +38,15 @@ func (r *faultyRegister) Swap(ctx context.Context, version uint64, digest [32]by
 	return r.Register.Swap(ctx, version, digest)
 }
 
+// A map's rollback register fails for an hour during a write. If the fault can pass by itself, as expired collateral can, the write
+// waits and then succeeds. If the policy denies the build, or the app ends, the write fails and the map stops.
 func TestMapStopsOnRefusalButNotOnOutage(t *testing.T) {
 	t.Parallel()
 	const outage, never = time.Hour, 1000 * time.Hour
 	for name, c := range map[string]struct {
-		fault     error
+		fault     error // what the register returns during that hour; if nil, it blocks
 		appEndsIn time.Duration
-		stopsIn   time.Duration // at the latest
+		stopsIn   time.Duration // the map must stop within this time; with never, it must keep running
 	}{
 		"silence":            {nil, never, never},
 		"old collateral":     {api.NewProblem(api.CodeEvidenceRefused, "expired"), never, never},
@@ -67,8 +69,10 @@ func TestMapStopsOnRefusalButNotOnOutage(t *testing.T) {
 			began := time.Now()
 			register.until, register.fault = began.Add(outage), c.fault
 			err = m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("order"), []byte("1")) })
+			// The write fails exactly if the map stops. It returns by stopsIn, or else with the first retry after the outage.
 			if want := c.stopsIn != never; stopped != want || (err != nil) != want || time.Since(began) > min(c.stopsIn, outage+swapRetryDelay) {
-				t.Errorf("%s: after %v, stopped: %t, error: %v", name, time.Since(began), stopped, err)
+				t.Errorf("%s: after %v, stopped: %t, error: %v; want stopped and failed: %t, within %v",
+					name, time.Since(began), stopped, err, want, min(c.stopsIn, outage+swapRetryDelay))
 			}
 		})
 	}

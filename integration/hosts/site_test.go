@@ -199,8 +199,8 @@ type outageReport struct {
 	log, before   map[string]bool // warnings logged during and before the outage
 }
 
-// runOutage keeps callers writing while during injects and removes a fault, and until all hosts have recovered. It then checks that each call's
-// effect matches the outcome that its caller saw.
+// runOutage keeps callers writing while the callback injects and removes a fault, and until all hosts have recovered. It then checks that each
+// call's effect matches the outcome that its caller saw.
 func (s *daemonSite) runOutage(t *testing.T, name string, during func(*outageReport)) *outageReport {
 	t.Helper()
 	project := strings.ReplaceAll(strings.ToLower(name), " ", "-")

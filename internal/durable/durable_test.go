@@ -115,7 +115,7 @@ func TestDrafts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if base := filepath.Base(d.Name()); !IsDraft(base) || IsDraft(".tmp-thesis.txt") || IsDraft("a"+base) {
-		t.Errorf("%s is no draft, or everything is", base)
+		t.Errorf("IsDraft must accept %s, and refuse the two names that only resemble it", base)
 	}
 	d.Drop()
 	expectFiles(t, dir, nil)
@@ -161,13 +161,13 @@ func TestSyncDir(t *testing.T) {
 	}
 	for _, err := range []error{syscall.EINVAL, syscall.EBADF, syscall.EISDIR, syscall.ENOTSUP, syscall.ENOSYS} {
 		if ignoreUnsupported(&fs.PathError{Err: err}) != nil {
-			t.Errorf("%v is an error", err)
+			t.Errorf("%v is reported, want it ignored", err)
 		}
 	}
 	if err := ignoreUnsupported(syscall.EIO); err == nil {
-		t.Error("a broken disk is no error")
+		t.Error("EIO is ignored, want it reported")
 	}
-	const unable = "/proc/self/fd"
+	const unable = "/proc/self/fd" // a directory that cannot be synced
 	d, err := os.Open(unable)
 	if err != nil {
 		t.Skip(err)
@@ -177,6 +177,6 @@ func TestSyncDir(t *testing.T) {
 		t.Skipf("%s was to refuse: %v", unable, err)
 	}
 	if err := SyncDir(unable); err != nil {
-		t.Errorf("where the system cannot: %v", err)
+		t.Errorf("SyncDir on a file system that cannot sync directories: %v, want no error", err)
 	}
 }

@@ -40,10 +40,10 @@ func TestBadClients(t *testing.T) {
 		tooManyRequests = append(tooManyRequests, encodeTestRequest(id+1, "/wait", "")...)
 	}
 	for name, tc := range map[string]struct {
-		say     []byte
-		answers int // exact if silent, and otherwise a maximum
-		after   time.Duration
-		silent  bool // the server must not log a protocol error
+		say     []byte        // what the client sends
+		answers int           // the number of responses; a protocol error may close the connection before all are sent
+		after   time.Duration // when the server closes; its read timeout is 7 s, and its idle timeout a minute
+		silent  bool          // the connection ends by a timeout, so the server must not log a protocol error
 	}{
 		"a huge frame":            {say: huge},
 		"an unknown kind":         {say: controlFrame(9, 1)},
@@ -58,10 +58,10 @@ func TestBadClients(t *testing.T) {
 		"an older id":             {say: joinFrames(encodeTestRequest(2, "/", ""), encodeTestRequest(1, "/", "")), answers: 1},
 		"one request too many":    {say: tooManyRequests},
 		"a line break":            {say: corruptRequest("b", "\n")},
-		"a header in small":       {say: corruptRequest("A", "a")},
+		"a header in small":       {say: corruptRequest("A", "a")}, // a lower-case header name
 		"a header with a space":   {say: corruptRequest("A", " ")},
 		"a target without a path": {say: encodeTestRequest(1, "https://a", "")},
-		"a method in small":       {say: corruptRequest("POST", "post")},
+		"a method in small":       {say: corruptRequest("POST", "post")}, // a lower-case method
 		"cancelled before asked":  {say: joinFrames(controlFrame(kindCancel, 7), encodeTestRequest(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
 		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
 		"half a request":          {say: encodeTestRequest(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
@@ -106,14 +106,14 @@ func TestBadClients(t *testing.T) {
 				}
 				synctest.Wait()
 				if told := strings.Contains(b.log.String(), ErrFrame.Error()); told == tc.silent {
-					b.Errorf("the log says %q", b.log)
+					b.Errorf("server log = %q, want a protocol error in it: %t", b.log, !tc.silent)
 				}
 			})
 		})
 	}
 }
 
-// A client that does not read ends after a while, and its requests with it.
+// The server closes the connection of a client that has not read its response for chunkTimeout.
 func TestClientThatNeverReadsIsDisconnected(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
@@ -174,7 +174,7 @@ func TestBadServers(t *testing.T) {
 		"half an answer":          {encodeTestResponse(1, "200", "x")[:12], "lost"},
 		"nothing":                 {nil, "lost"},
 		"a huge answer":           {framing.AppendHead(nil, kindResponse, int(kindResponse.maxContentSize())+1), "malformed"},
-		"always the end":          {controlFrame(kindClosing, 0), "accepts no more requests"},
+		"always the end":          {controlFrame(kindClosing, 0), "accepts no more requests"}, // every connection announces that it is closing
 		"the end after an answer": {joinFrames(encodeTestResponse(1, "200", "x"), controlFrame(kindClosing, 1)), "200 x"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestBadServers(t *testing.T) {
 	}
 }
 
-// A server that is gone without a word is noticed.
+// If the server stops responding without closing the connection, a request fails when the client's ping times out.
 func TestSilentServer(t *testing.T) {
 	runWithFakeServer(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *fixture) {
 		began := time.Now()
@@ -216,7 +216,8 @@ func TestSlowServer(t *testing.T) {
 	})
 }
 
-// FuzzFrames: no bytes make a server or a client panic or take more than they may, and what parses has one encoding.
+// FuzzFrames checks that no input makes the parser panic or accept an invalid header, and that a parsed message can be encoded
+// and parsed again.
 func FuzzFrames(f *testing.F) {
 	f.Add(encodeTestRequest(1, "/v1/keys", `{"name":"db"}`))
 	f.Add(encodeTestResponse(7, "200", "{}"))
@@ -233,7 +234,7 @@ func FuzzFrames(f *testing.F) {
 			if err != nil {
 				return
 			}
-			for words := 1; words <= 3; words += 2 {
+			for words := 1; words <= 3; words += 2 { // the start line has one field in a response, and three in a request
 				m, err := parseMessage(contents, words)
 				if err != nil {
 					continue
@@ -252,7 +253,7 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// A client that asks and does not read keeps the server busy with no more than its share.
+// If a client reads no responses, the server stops reading its requests after about MaxRequests.
 func TestUnreadAnswers(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
@@ -276,7 +277,7 @@ func TestUnreadAnswers(t *testing.T) {
 	})
 }
 
-// A server that reads nothing keeps no caller beyond the end of its context, whatever the size of the request.
+// If the server reads nothing, a request of any size still returns as soon as its context ends.
 func TestServerThatStopsReadingDoesNotBlockCallers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

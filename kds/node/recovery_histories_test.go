@@ -316,7 +316,8 @@ func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 	l.awaitReady(l.recoverOn("a", r))
 }
 
-// A recovery ends after its roots are on the disk, and before its first record. The next one cannot tell that from a hidden epoch.
+// A recovery fails after it has written its wrapped roots, but before its first archive record. That looks like an epoch whose
+// archive the host hides, so the next recovery refuses and names the roots' file. Without that file, it succeeds.
 func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -351,7 +352,9 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 	}
 }
 
-// Operators give up a new build's epoch, and recover with a build below level 14. The roots that were given up stay on a disk.
+// From feature level 14 on, each epoch encrypts its archives under its own root. The operators abandon such an epoch 2, and open
+// epoch 3 with a build of level 13, which still uses the first root. To a later recovery that has the roots of epoch 2, the archive
+// of epoch 3 looks forged, so it refuses and names the roots' file. Without that file, it succeeds.
 func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -360,7 +363,7 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 	withLevel(13)
 	l.bootstrapCluster("a")
 	first := l.crashAll()
-	l.tune = l.net.attachNode
+	l.tune = l.net.attachNode // undoes withLevel, so the next node is the current build
 	l.awaitReady(l.recoverOn("a", l.recoveryFromDisks(first)))
 	givenUp := l.crashAll()
 
@@ -371,7 +374,7 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 2)
 	third := l.crashAll()
 
-	l.tune = l.net.attachNode
+	l.tune = l.net.attachNode // undoes withLevel, so the next node is the current build
 	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
 	r.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 		return nil, errors.New(report.Archives[0].Problem)
@@ -380,7 +383,7 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 		t.Errorf("with the roots that were given up: %v, want a refusal that names their file", err)
 	}
 	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
-	r.Wrapped = r.Wrapped[:1]
+	r.Wrapped = r.Wrapped[:1] // only the roots of epoch 3
 	n := l.recoverOn("a", r)
 	l.awaitReady(n)
 	if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2); !bytes.Equal(got, want) {
@@ -388,7 +391,8 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 	}
 }
 
-// A survivor of an epoch with its own root has stopped for a recovery that broke off. The next one has shares, and must still ask it for that root.
+// Epoch 2 encrypts its archives under its own root. A recovery stops that epoch's surviving node, and is then abandoned. A second
+// recovery must ask the stopped survivor for that root, even though it also has the operators' shares. It succeeds with the same keys.
 func TestStoppedSurvivorShowsItsRootAgain(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -65,7 +65,9 @@ func (p *testCluster) resumeCluster() {
 	}
 }
 
-// loseThePower starts the first node again and again, with a disk that fails one record later each time. It returns before a start succeeds.
+// loseThePower simulates power failures during several starts of the first node. Its disk fails after 0 records, then after 1, and so
+// on. Every start must fail, so starts must not exceed the number of records that a start writes. The node starts as in Resume if
+// resumes is set, and otherwise as in Restart.
 func (p *testCluster) loseThePower(resumes bool, starts int) {
 	for records := range starts {
 		early := New(p.World, p.dir, quiet)
@@ -79,16 +81,18 @@ func (p *testCluster) loseThePower(resumes bool, starts int) {
 	}
 }
 
+// Resume keeps the epoch, keys, CA and registers, even after interrupted starts. Restart is a recovery, which opens a new epoch,
+// and a later Resume continues that one.
 func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	p := newTestCluster(t, Slots)
 	first := p.useAndStop()
 	for _, resumes := range []bool{true, false} { // releases up to 0.8.0 made a recovery at each start
-		p.loseThePower(resumes, map[bool]int{true: 8, false: 6}[resumes])
+		p.loseThePower(resumes, map[bool]int{true: 8, false: 6}[resumes]) // interrupt 8 resumptions, or 6 recoveries
 		p.resumeCluster()
 		if got := p.useAndStop(); got != first {
-			t.Errorf("epoch %d; the same key: %t, the same CA: %t", got.epoch, got.key == first.key, got.ca == first.ca)
+			t.Errorf("epoch %d; the same key: %t, the same CA: %t; want epoch %d with the same key and CA", got.epoch, got.key == first.key, got.ca == first.ca, first.epoch)
 		}
 	}
 	p.Cluster = must(Restart(t.Context(), p.World, p.dir, p.slots, p.Memory(), quiet))
@@ -99,6 +103,7 @@ func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
 	}
 }
 
+// A cluster still resumes after more starts than its state has room for root generations or former boots.
 func TestResumeHasNoLimit(t *testing.T) {
 	testtier.Release(t)
 	p := newTestCluster(t, Slots[:1])
@@ -111,6 +116,7 @@ func TestResumeHasNoLimit(t *testing.T) {
 	}
 }
 
+// A node refuses to resume a cluster that runs on real hardware, even if it is given a simulated cluster's manifest.
 func TestOnlyASimulatedClusterResumes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -122,7 +128,7 @@ func TestOnlyASimulatedClusterResumes(t *testing.T) {
 	config.Recovery = &node.Recovery{Manifest: must(manifest.Marshal()), IdentityKey: p.Pins.IdentityKey, Shares: o.returnShare, Approve: o.approve}
 	config.Recovery.Archives, config.Recovery.Wrapped, _ = p.findRecoveryFiles()
 	config.ClusterID = must(api.ClusterID(config.Recovery.Manifest, p.Pins.IdentityKey))
-	must(node.New(config)).Close()
+	must(node.New(config)).Close() // the configuration is valid for an ordinary recovery
 	if _, err := node.NewResumingUnsafe(config); !errors.Is(err, node.ErrConfig) {
 		t.Errorf("a cluster on hardware: %v; want ErrConfig", err)
 	}

@@ -59,6 +59,8 @@ func TestClusterInit(t *testing.T) {
 		}
 	}
 	c.runClaviger(0, append(good, "--here", c.pathOf("config-id"))...) // the host's MRCONFIGID must not reach the node policy
+
+	// A second run fails, because the folder now exists.
 	c.runClaviger(1, good...)
 	c.wantContains(clitest.Read(t, c.pathOf("prod/cluster.yaml")), "a: a.example:7101")
 	c.wantContains(clitest.Read(t, c.pathOf("prod/a/node.yaml")), "\nlisten: {", "\ncollateral: {dir: collateral}\n")
