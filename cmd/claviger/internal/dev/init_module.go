@@ -27,6 +27,10 @@ const (
 	maxModuleFile = 1 << 20  // the maximum size of go.mod and of go.sum, in bytes
 )
 
+// checkoutAdvice repairs a new module that cannot find Claviger's. Repeating the command with --source would fail, because the folder exists.
+const checkoutAdvice = "To use a checkout of it, run 'go mod edit -replace " + ownModule + "=CHECKOUT' and 'go mod tidy' in the new folder. " +
+	"Next time, pass --source CHECKOUT"
+
 // fetchableVersion matches a version that the go command can download: a release, or a commit that was built without
 // local changes.
 var fetchableVersion = regexp.MustCompile(`^v[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$`)
@@ -108,7 +112,11 @@ func (a *newApp) moduleOfCheckout(mod string) ([]files.New, error) {
 // runModTidy runs 'go mod tidy' to complete go.mod and write go.sum, if the app requires a version of the module. If
 // that fails, for example without a network, the next steps tell the user to run it.
 func (a *newApp) runModTidy(ctx context.Context, s *cli.Streams) {
+	if a.source != "" {
+		return
+	}
 	if a.version == "" {
+		s.Notice("this binary does not know where Claviger's Go module is. " + checkoutAdvice)
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, tidyTimeout)
@@ -124,6 +132,7 @@ func (a *newApp) runModTidy(ctx context.Context, s *cli.Streams) {
 		output := strings.TrimSpace(string(out))
 		lastLine := output[strings.LastIndexByte(output, '\n')+1:]
 		s.Notice(fmt.Sprintf("go.sum is missing, because 'go mod tidy' has failed (%v): %s", err, strings.TrimSpace(lastLine)))
+		s.Notice("the go command may be unable to download Claviger's Go module. " + checkoutAdvice)
 	}
 }
 

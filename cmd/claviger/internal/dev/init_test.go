@@ -12,6 +12,7 @@ import (
 	"golang.org/x/mod/modfile"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -44,6 +45,25 @@ func TestAppsBuildWithACheckout(t *testing.T) {
 	for _, r := range mod.Require[1:] {
 		if !strings.Contains(list[1].Content, r.Mod.Path+" "+r.Mod.Version+"/go.mod ") {
 			t.Errorf("go.sum lacks %s", r.Mod)
+		}
+	}
+}
+
+// A release binary knows no checkout, so it must say how the new module can use one.
+func TestNewModuleWithoutSourcesNamesTheWayToACheckout(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		app        newApp
+		wantAdvice bool
+	}{
+		"a checkout":           {newApp{source: "/src/claviger"}, false},
+		"no version":           {newApp{}, true},
+		"a failed go mod tidy": {newApp{version: "v0.11.0", dir: filepath.Join(t.TempDir(), "missing")}, true},
+	} {
+		var notices strings.Builder
+		c.app.runModTidy(t.Context(), &cli.Streams{Err: &notices})
+		if got := strings.Contains(notices.String(), "go mod edit -replace"); got != c.wantAdvice {
+			t.Errorf("%s: advises a checkout = %v, want %v:\n%s", name, got, c.wantAdvice, &notices)
 		}
 	}
 }
