@@ -71,7 +71,7 @@ const (
 
 // Choose selects the version of a key name, for every kind of workload. The first matching case applies. With an error, the Action
 // has no meaning. If the error is ErrConflict, the returned version is the one that the data most likely needs, for the report to the
-// approvers.
+// approvers. The numbers are those of the rules in DESIGN.md.
 func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	r := &w.Record
 	first, ambiguityErr := FirstVersion(w, h)
@@ -97,17 +97,17 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	case h.Unconfirmed && !safeWhileUnconfirmed(w, h):
 		return api.Version{}, 0, ErrUnconfirmed
 
-	// 5. The hold decides if no record contradicts it, or if it was moved after the record was written.
+	// 5 and 6. The hold decides if no record contradicts it, or if it was moved after the record was written.
 	case hasHold && recordAgrees, hasHold && w.Authentic && r.MissedMove(h):
 		return h.Version, UseHold, nil
 
-	// 6. The name is new, or gets the version that it had before its hold was lost.
+	// 7 and 8. The name is new, or gets the version that it had before its hold was lost.
 	case !hasHold && !hasRecord:
 		return first, CreateHold, ambiguityErr
 	case !hasHold && r.Version == first && (ambiguityErr == nil || w.Authentic):
 		return first, CreateHold, nil
 	}
-	return r.Version, 0, r.conflictError(h)
+	return r.Version, 0, r.conflictError(h) // 9
 }
 
 // canRestoreHold reports whether a recovery has rolled the hold back to a revision before the record's, so that the
