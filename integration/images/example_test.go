@@ -138,6 +138,11 @@ func TestProductionExample(t *testing.T) {
 	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml; echo 'allow = guest.yaml' >>image.conf"
 	s.addToTranscript("%s", mustFind(t, s.buildExample("one", configure, ""), `(?s)(\w+  claviger.raw\n.*NITROTPM:.*allow:.*)`))
 	s.buildExample("two", configure+`; chmod -R go= .; sed -i '1s/^/\xef\xbb\xbf/; s/$/ \r/' image.conf`, "")
+	if readFile(t, filepath.Join(s.dir, "one/out/claviger.packages")) != readFile(t, filepath.Join(s.dir, "two/out/claviger.packages")) {
+		t.Log("Debian has updated a package between the two builds, so the first one is repeated")
+		must(t, os.RemoveAll(filepath.Join(s.dir, "one")))
+		s.buildExample("one", configure, "")
+	}
 	s.runCommand("diff -rs --exclude build.log one/out two/out")
 
 	raw := filepath.Join(s.dir, "one/out/claviger.raw")
