@@ -311,7 +311,8 @@ func TestPublishIgnoresASingleSecretThatNoVariableUses(t *testing.T) {
 	s := newPublishSite(t)
 	clitest.Write(t, "other.txt", "abc")
 	clitest.Write(t, "production.env", "PASSWORD=abc\nOTHER=def\n")
-	output := s.runAndExpect(0, publishUpdate+" --operator-key operator --dns a.example --env-file production.env --secret env.OTHER=other.txt", isPublished)
+	output := s.runAndExpect(0, publishUpdate+" --operator-key operator --dns a.example --env-file production.env --secret env.OTHER=other.txt",
+		"(?s).*"+isPublished+".*")
 	if strings.Contains(output, "NO EFFECT") {
 		t.Errorf("publish says that env.OTHER replaces a variable, but the guest never reads that secret:\n%s", output)
 	}

@@ -289,6 +289,9 @@ func TestLyingDiskDisplacesNoGoodCopy(t *testing.T) {
 			a := l.vms["a"].bootDaemon()
 			l.wantOutput(0, "1 of 2 shares", restoreOf("")+asAlice)
 			segments, _ := filepath.Glob(a.disk + "/data/*/*.records")
+			if len(segments) == 0 {
+				t.Fatalf("%s has no archive segment to damage", a.disk)
+			}
 			for _, segment := range segments {
 				info, err := os.Stat(segment)
 				must(t, err)
