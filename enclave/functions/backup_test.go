@@ -276,6 +276,7 @@ func TestBackupAfterTheLossOfAHostWithFiles(t *testing.T) {
 		s := newSite(t, 1)
 		w := s.newStoppedFileHost("lost")
 		w.cfg.Files.(*persisttest.Files).Set(storeName(s.projectID("lost"))+".a", []byte("damaged"))
+		// left is the expected number of omitted projects. The second round starts a host with an empty disk at the same address.
 		for _, left := range []int{1, 0} {
 			w.startHost()
 			synctest.Wait()

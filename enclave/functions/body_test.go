@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// halfRequest is a call whose body stops after some bytes.
+// halfRequest returns an HTTP call that announces a body of length bytes, but has only sent bytes of it.
 func halfRequest(length, sent int) string {
 	return fmt.Sprintf("POST /v1/functions/%s/x HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s",
 		strings.Repeat("0", 64), length, strings.Repeat("{", sent))
@@ -117,6 +117,7 @@ func TestSlowBodiesEnd(t *testing.T) {
 			began := time.Now()
 			go func() { _, _ = io.WriteString(c, halfRequest(tc.length, tc.sent)) }()
 			synctest.Wait()
+			// Only a body that has exceeded httpserver.Own uses the shared budget, and then for at most twice the bytes received.
 			if used := h.bodies.Used(); (used > 0) != (tc.sent > httpserver.Own) || used > 2*int64(tc.sent) {
 				t.Errorf("%d of %d bytes sent: %d taken from the budget", tc.sent, tc.length, used)
 			}

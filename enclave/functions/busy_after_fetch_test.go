@@ -23,6 +23,7 @@ export async function pay(url, order) {
 `
 
 // The refusal "busy" promises that the call had no effect, so a call that has fetched must never get it.
+// Two callers pay concurrently through different hosts, and retry after "busy". The bank must get at most two requests.
 func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	testtier.Long(t) // the server may wait for a second
 	runner, err := realRunner()

@@ -81,7 +81,7 @@ func TestRepeatedRelaysCountOnce(t *testing.T) {
 					again.Body = io.NopCloser(bytes.NewReader(body))
 					return network.RoundTrip(again)
 				}
-				defer send()
+				defer send() // the two copies follow the original
 				defer send()
 				return send()
 			})

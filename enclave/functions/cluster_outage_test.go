@@ -48,7 +48,7 @@ func TestCallsDuringAClusterOutage(t *testing.T) {
 		time.Sleep(2 * site.Pulse) // until they know each other
 		c := s.deployNext("p", "v1", Settings{})
 		mustCall(t, c, "add", "count")
-		time.Sleep(2 * time.Second) // a write right after another one asks the cluster only with its commit
+		time.Sleep(2 * time.Second) // a write soon after another would skip the register read, and fail only at its commit
 		on.Store(true)
 		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
 			begin := time.Now()

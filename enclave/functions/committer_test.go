@@ -51,7 +51,7 @@ func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 			var clients []*Client
 			for _, name := range s.evenlyOwnedProjects(projects) {
 				c := s.deployNext(name, "v1", Settings{})
-				for range hosts { // a project opens under a mutex, where fake time stands still
+				for range hosts { // open the project before swaps get slow: fake time cannot advance while a call waits for a mutex
 					mustCall(t, c, "add", "count")
 				}
 				clients = append(clients, c)
@@ -95,7 +95,7 @@ func TestCommitterFails(t *testing.T) {
 			_, _ = deliver()
 			return nil, io.ErrUnexpectedEOF
 		},
-		"the network repeats an earlier yes": func(*http.Request, func() (*http.Response, error)) (*http.Response, error) {
+		"the network repeats an earlier yes": func(*http.Request, func() (*http.Response, error)) (*http.Response, error) { // replays an earlier success response
 			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(recorded))}, nil
 		},
 	} {
@@ -125,6 +125,8 @@ func TestCommitterFails(t *testing.T) {
 				s.deployNext("p", "v1", Settings{})
 				committer.Store(strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://"))
 				calls := 0
+				// write makes two writes on each of the three hosts, and expects want requests to the committer. Only the other two hosts
+				// send requests, so want is 4 if the committer works, and 2 if each gives up after one attempt.
 				write := func(when string, want int64) {
 					t.Helper()
 					asked.Store(0)

@@ -77,6 +77,7 @@ func TestOwnerCannotReadDataOfCode(t *testing.T) {
 	good := o.deployNext("good", codeOwnsData)
 	mustCall(t, good, "put", "secret", "of a caller")
 	key := mustCall(t, good, "codeKey")
+	// In Continues and Discards, the zero hash stands for the project-wide data.
 	for _, s := range []Settings{
 		{}, {Data: DataProject}, codeOwnsData, {Data: DataCode, Continues: hashesOf("good")}, {Data: DataCode, Continues: []CodeHash{{}}},
 		{Data: DataCode, Continues: append(hashesOf("good"), CodeHash{}), Discards: hashesOf("other")},
@@ -227,7 +228,7 @@ func TestCallRequiresTheOwnersPromises(t *testing.T) {
 		c := o.deployNext("1", Settings{Data: data})
 		for demanded, promise := range levels {
 			c.Target.Promise = promise
-			if demanded <= max(made, 1) {
+			if demanded <= max(made, 1) { // the empty setting means DataProject
 				mustCall(t, c, "echo")
 				continue
 			}
@@ -238,7 +239,7 @@ func TestCallRequiresTheOwnersPromises(t *testing.T) {
 		c.Target.Promise = "everything"
 		expectRefusal(t, c, CodePromise, "echo")
 	}
-	if n := o.runner.ran.Load(); n != 2+2+3+4 {
+	if n := o.runner.ran.Load(); n != 2+2+3+4 { // the demands that each of the four settings satisfies
 		t.Errorf("%d calls ran, want 11", n)
 	}
 }

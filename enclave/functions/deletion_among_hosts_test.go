@@ -171,6 +171,7 @@ func (h *pausingTable) Commit(ctx context.Context, store string, c *persist.Comm
 // A host stalls in the middle of a deletion, and the owner deploys the project again on another host. When the first host
 // continues, it must not delete the new data.
 func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
+	// With open set, the second host has opened the project before the deletion begins.
 	for _, open := range []bool{false, true} {
 		t.Run(fmt.Sprint("open ", open), func(t *testing.T) {
 			t.Parallel()

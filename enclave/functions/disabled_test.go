@@ -125,7 +125,8 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 	})
 }
 
-// The approvers disable the version before the host has copied the keys of an open project.
+// The approvers disable the old key version before the host has copied an open project's keys into its store. Calls that need the project
+// key are refused as busy, and get the same key as before once the version is enabled.
 func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		key := mustCall(t, r.deployNext("p", "v1", Settings{}), "key")
@@ -145,6 +146,8 @@ func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
 	})
 }
 
+// The key of a project without data is pinned to version 1, which is then disabled. A new host serves version 2, but refuses calls that need
+// the pinned key until version 1 is enabled.
 func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
@@ -191,6 +194,8 @@ func TestOldKeysOutlastADisabledVersion(t *testing.T) {
 	})
 }
 
+// If its table is still encrypted under a disabled key version, a host fails to start with ErrDisabled. It starts with all data once the
+// version is enabled.
 func TestTableWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, true)

@@ -134,7 +134,7 @@ func (p fakeProgram) runFunction(ctx context.Context, function string, args []st
 	case "lend": // stores a value that expires after the duration in args[2]
 		d, err := time.ParseDuration(args[2])
 		return nil, errors.Join(err, h.(engine.Expirer).KVPutUntil(ctx, args[0], []byte(args[1]), h.Now().Add(d)))
-	case "lendMany":
+	case "lendMany": // stores 2500 values that expire after a second
 		for i := range 2500 {
 			if err := h.(engine.Expirer).KVPutUntil(ctx, fmt.Sprint(args[0], i), make([]byte, 100), h.Now().Add(time.Second)); err != nil {
 				return nil, err
@@ -222,7 +222,7 @@ func (p fakeProgram) runFunction(ctx context.Context, function string, args []st
 			return nil, ctx.Err()
 		}
 		return nil, h.KVPut(ctx, args[0], append(v, 's'))
-	case "list":
+	case "list": // returns up to two keys with this prefix, and deletes the key that equals the prefix
 		keys, err := h.KVList(ctx, args[0], 2)
 		return keys, errors.Join(err, h.KVDelete(ctx, args[0]))
 	case "key":
@@ -268,7 +268,7 @@ func (p fakeProgram) runFunction(ctx context.Context, function string, args []st
 			return nil, err
 		}
 		return p.runFunction(ctx, "wait", args, h)
-	case "wait":
+	case "wait": // pauses, and then writes the key "late"
 		// Both waits end with the context, so that the call does not outlive its test.
 		select {
 		case p.r.paused <- struct{}{}:

@@ -90,6 +90,7 @@ func TestWriteLockHolderNeedsNoInstanceOfAWaitingCall(t *testing.T) {
 }
 
 // A failed call has an unknown outcome only if one of its requests has had a connection.
+// The function fetches the URLs of each case in order, ignores their errors, and then throws.
 func TestOnlySentRequestsMakeTheOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	runner, err := realRunner()
@@ -105,7 +106,7 @@ func TestOnlySentRequestsMakeTheOutcomeUnknown(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	withoutTLS := strings.Replace(server.URL, "http:", "https:", 1)
+	withoutTLS := strings.Replace(server.URL, "http:", "https:", 1) // the handshake fails, because the server has no TLS
 	own, err := egress.ParseList([]string{server.URL, withoutTLS})
 	if err != nil {
 		t.Fatal(err)

@@ -86,7 +86,7 @@ func TestPartitionedHostReportsAnUnknownOutcome(t *testing.T) {
 		s.mu.Unlock()
 		table.down.Store(true)
 		time.Sleep(2 * site.Pulse)
-		for _, later := range []bool{false, true} {
+		for _, later := range []bool{false, true} { // a synchronous call, then an asynchronous one
 			m := wire.CallMessage{Session: wire.Session(s.firstHost().currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
 			if err := other.deliverCall(to, "add", m); !errors.Is(err, ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v, want ErrUnknown", later, err)
@@ -98,7 +98,8 @@ func TestPartitionedHostReportsAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// A caller who trusts the next version finds it at any host of a project without data.
+// A caller pins v1 and also trusts v2. It gets its session from one host, but its call reaches another, which has v2 deployed without data.
+// The call succeeds with v2.
 func TestNextVersionAtAnotherHost(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
@@ -135,7 +136,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 	var accepted Invocation
 	for _, tc := range []struct {
 		name, function string
-		later          bool
+		later          bool // the call is asynchronous
 	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
 		m := wire.CallMessage{Session: wire.Session(w.host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
 		if err := w.deliverCall(c.Target, tc.function, m); err != nil {
@@ -174,7 +175,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var ahead atomic.Int64 // the machine's host sets the clock
+				var ahead atomic.Int64 // the untrusted host advances the clock by this many nanoseconds
 				s := newSite(t, 1, func(c *Config) { c.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } })
 				table := &unreliableTable{Table: s.cfg.Table}
 				s.cfg.Table = table

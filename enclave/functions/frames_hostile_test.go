@@ -40,7 +40,7 @@ func (s *framesServer) dialRaw(t *testing.T) net.Conn {
 	return must(s.network.DialContext(t.Context(), "tcp", s.address))
 }
 
-// halfFrame is a call that stops after some bytes.
+// halfFrame returns a call frame with id 1 that announces length bytes of payload, but has only sent bytes of it.
 func halfFrame(length, sent int) []byte {
 	return append(append(framing.AppendHead(nil, kindCall, exchange.IDSize+length), 0, 0, 0, 1), make([]byte, sent)...)
 }
@@ -50,8 +50,8 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		sent  []byte
-		after time.Duration
-		says  string
+		after time.Duration // when the host must close the connection
+		says  string        // text that its response must contain
 	}{
 		"idle":         {after: 2 * time.Minute},
 		"half a head":  {sent: []byte{0}, after: 10 * time.Second},
@@ -121,10 +121,11 @@ func TestUpgradedConnectionsCountAgainstLimits(t *testing.T) {
 
 // FuzzHostInFrames: a host answers any bytes with whole frames, ends the connection, and keeps no permit and no memory.
 func FuzzHostInFrames(f *testing.F) {
+	// A call's payload is the code hash, the length of the function's name, that name, and the encrypted request.
 	named := append(make([]byte, len(wire.CodeHash{})), "\x04echosealed"...)
 	first := exchange.AppendFrame(exchange.AppendFrame(nil, exchange.KindPing, 0), kindCall, 1, named)
 	f.Add(first)
-	f.Add(exchange.AppendFrame(first, kindCall, 2, named[:34]))
+	f.Add(exchange.AppendFrame(first, kindCall, 2, named[:34])) // cut off inside the name
 	f.Add(halfFrame(1<<20, 9))
 	f.Add([]byte{255, 255, 255, 255, kindCall, 0, 0, 0, 1})
 	f.Fuzz(func(t *testing.T, raw []byte) {

@@ -102,7 +102,7 @@ func warmUpFrames(t *testing.T, c *Client) *Client {
 	return c
 }
 
-// expectCallCounts checks how many calls f makes in frames and over HTTP.
+// expectCallCounts runs f, and checks that it makes framed calls in frames and posted calls over HTTP.
 func (s *framesServer) expectCallCounts(t *testing.T, what string, framed, posted int64, f func()) {
 	t.Helper()
 	synctest.Wait()
@@ -125,6 +125,8 @@ func inFrames(t *testing.T, test func(*testing.T, *testHost, *framesServer, *Cli
 	})
 }
 
+// A large call works in frames, and releases its share of the memory budget for bodies. If that budget is exhausted, a small call still
+// succeeds, but a large one gets ErrBusy, and the client's next call uses HTTP.
 func TestFramesCarryLargeBodies(t *testing.T) {
 	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		large := strings.Repeat("x", 200_000)
@@ -181,6 +183,7 @@ func TestFramesKeepTheClientsTimeout(t *testing.T) {
 	})
 }
 
+// A server that is shutting down waits for a running call in frames, and delivers its reply.
 func TestFramesFinishACallAtTheStop(t *testing.T) {
 	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		go func() {
@@ -241,7 +244,7 @@ func TestRareCallsAndCookiesStayOnHTTP(t *testing.T) {
 func TestReleasedClientsCallBesideFrames(t *testing.T) {
 	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		released := s.connectClient(t, w.client("p", "v1"))
-		released.HTTP.Transport = transport(released.HTTP.Transport.RoundTrip)
+		released.HTTP.Transport = transport(released.HTTP.Transport.RoundTrip) // wrapping the transport keeps the client from upgrading
 		s.expectCallCounts(t, "in turns", 3, 4, func() {
 			for range 3 {
 				mustCall(t, c, "add", "k")
@@ -254,6 +257,7 @@ func TestReleasedClientsCallBesideFrames(t *testing.T) {
 	})
 }
 
+// If the host or a proxy does not support the upgrade, every call runs once over HTTP, and the client retries the upgrade with backoff.
 func TestCallsStayOnHTTPWithoutAnUpgrade(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(http.Handler, http.ResponseWriter, *http.Request){
@@ -292,6 +296,8 @@ func TestCallsStayOnHTTPWithoutAnUpgrade(t *testing.T) {
 	}
 }
 
+// A host relays calls that arrive in frames to the project's owning host. The four calls are a large one, one whose relayed response is
+// lost, an ordinary one and a cancelled one. Each is relayed once, and none leaves memory reserved.
 func TestFramesAreRelayed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -34,6 +34,7 @@ func (b *fakeBinding) registerFor(id ProjectID) persist.Register {
 	return b.registers[id]
 }
 
+// makeBinding returns a Binding with these keys. Here and below, fresh means that rollback registers are used.
 func (b *fakeBinding) makeBinding(fresh bool) Binding {
 	is := Binding{Runtime: b.runtime, Keys: b.keys}
 	if fresh {
@@ -46,7 +47,7 @@ func (b *fakeBinding) makeBinding(fresh bool) Binding {
 type handoverFixture struct {
 	*testHost
 	hasRegisters          bool
-	build, policy, copied *fakeBinding
+	build, policy, copied *fakeBinding // the source, the destination, and the registers that confirm each finished copy
 }
 
 func newHandoverFixture(t testing.TB, fresh bool) *handoverFixture {
@@ -61,6 +62,7 @@ func (e *handoverFixture) configureHost(c *Config, to *fakeBinding) {
 	c.Runtime, c.Keys, c.Registers, c.NoFreshnessUnsafe = is.Runtime, is.Keys, is.Registers, !e.hasRegisters
 }
 
+// pinRuntime makes new clients target the runtime and the invocation key of the current host.
 func (e *handoverFixture) pinRuntime() {
 	e.target.Runtime, e.target.RuntimeKey = e.cfg.Runtime, e.host.PublicKey()
 }
@@ -280,8 +282,8 @@ func TestHandedProjectKeepsItsRegister(t *testing.T) {
 	})
 }
 
-// A host with files stops serving an open project that has since changed on another host, just as it does after a minute for a
-// project without data.
+// A host with files keeps a project open, while another host migrates a copy into a table and changes its data and code. An hour later, the
+// first host must refuse to answer from its outdated copy.
 func TestOpenCopyOfAProjectThatHasMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kept := newLocalTestHost(t, withRegisters)

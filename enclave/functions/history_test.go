@@ -154,6 +154,7 @@ func TestRunningHostDetectsARollback(t *testing.T) {
 	old := p.snapshotDisk()
 	mustCall(t, c, "put", "a", "1")
 	newest := p.snapshotDisk()
+	// put closes the project, and overwrites the running host's files with a snapshot.
 	put := func(from *persisttest.Files) {
 		t.Helper()
 		if !p.host.pool.Evict() {
@@ -215,7 +216,7 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 			}
 		},
 		"a power loss": func(t *testing.T, p *rollbackHost, c *Client) {
-			p.restartOnDisk(p.files.Crash(func(int) int { return 0 }))
+			p.restartOnDisk(p.files.Crash(func(int) int { return 0 })) // no unsynced byte survives
 		},
 		"an answer that got lost": func(t *testing.T, p *rollbackHost, c *Client) {
 			c.HTTP.Transport = replyDropper{p}
@@ -401,7 +402,7 @@ func TestForgottenTermsRefuseNoCaller(t *testing.T) {
 			}
 		}
 		forked := seen[len(seen)-1]
-		forked[wire.IDSize]++ // the same life and version in another term
+		forked[wire.IDSize]++ // the same project history and version, but from another process's term
 		if err := history.CheckHas(tx, forked); !errors.Is(err, history.ErrPutBack) {
 			t.Errorf("state from a fork: %v, want ErrPutBack", err)
 		}
@@ -415,7 +416,7 @@ func TestForgottenTermsRefuseNoCaller(t *testing.T) {
 func TestMovedHistory(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t)
-	c, fooled := p.newCaller(), p.newCaller()
+	c, fooled := p.newCaller(), p.newCaller() // fooled makes a write that the rollback then discards
 	mustCall(t, c, "put", "a", "1")
 	old := p.snapshotDisk()
 	mustCall(t, fooled, "put", "a", "2")
@@ -462,6 +463,7 @@ func TestStoresFromBeforeHistories(t *testing.T) {
 }
 
 // A call that loses its commit to another host leaves the caller's mark unchanged, so the caller can continue with the winner.
+// A mark is the state token with which a caller detects a rollback.
 func TestConflicts(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t, withRegisters)

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
+// A project keeps its data across a new deployment, and keeps its data, key and code when its files move to another machine.
 func TestProjectLifecycle(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
@@ -157,6 +158,8 @@ func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 	}
 }
 
+// A call or a deployment whose commit fails gets a storage error. Once the disk works again, the host serves the project without a restart,
+// in either the old or the new state.
 func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -166,7 +169,7 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	mustCall(t, c, "put", "k", "1")
 	files.FailAt(2, false) // the fsync of the commit: its outcome is unknown
 	expectRefusal(t, c, CodeStorage, "put", "k", "2")
-	files.FailAt(0, false)
+	files.FailAt(0, false) // removes the fault
 	if got := mustCall(t, c, "get", "k"); got != `"1"` && got != `"2"` {
 		t.Fatalf(`after reopening: %s, want "1" or "2"`, got)
 	}
@@ -268,6 +271,7 @@ func TestIdleProjectsAreClosed(t *testing.T) {
 	}
 }
 
+// A call to a project that does not exist makes the host neither request a key nor keep the project open.
 func TestUnknownProjectsCostNoKey(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
@@ -357,7 +361,8 @@ func TestLogLeaksNoCallContents(t *testing.T) {
 // A session accepts each invocation once, and uses bounded memory.
 func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 	t.Parallel()
-	s := site.NewSessions(newLocalTestHost(t).host.keys, 8)
+	s := site.NewSessions(newLocalTestHost(t).host.keys, 8) // each session accepts 8 calls
+	// use submits the invocation ids in [from, to), and expects the code want for each. An empty code means acceptance.
 	use := func(session wire.Session, from, to byte, want wire.Code) {
 		t.Helper()
 		for i := from; i < to; i++ {
@@ -376,10 +381,11 @@ func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 	use(first, 4, 8, "")                    // late calls for the previous session
 	use(first, 8, 9, wire.CodeStaleSession) // beyond the limit
 	use(second, 0, 4, "")
-	use(first, 0, 1, wire.CodeStaleSession) // forgotten
+	use(first, 0, 1, wire.CodeStaleSession) // a third session has begun, so the first is forgotten
 	use(wire.Session{}, 0, 1, wire.CodeStaleSession)
 }
 
+// New refuses a configuration that lacks a required field, has a negative limit, or has only some of the settings for a shared table.
 func TestConfigDenies(t *testing.T) {
 	t.Parallel()
 	good := newTestHost(t).cfg

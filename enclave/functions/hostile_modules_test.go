@@ -109,7 +109,7 @@ const (
 	mostOfAllKinds = hostBudget * 17 / 10
 )
 
-// attackWithModules deploys and calls the modules for 32 owners, and checks that resident memory grows by at most most bytes.
+// attackWithModules deploys and calls the modules for 32 owners. The parameter most limits the growth of resident memory, in bytes.
 func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasmtest.Module) {
 	var codes [32][]byte
 	for i := range codes {

@@ -30,7 +30,7 @@ func TestExactLimits(t *testing.T) {
 	for _, over := range []int{0, 1} {
 		ok := over == 0
 		text := func(n int) string { return strings.Repeat("x", n+over) }
-		_, err := c.Call(t.Context(), "echo", args(text(MaxArgs-4)))
+		_, err := c.Call(t.Context(), "echo", args(text(MaxArgs-4))) // JSON adds two brackets and two quotes
 		if (err == nil) != ok {
 			t.Errorf("arguments %d over the limit: %v, want success only at 0", over, err)
 		}
@@ -64,6 +64,7 @@ func TestExactLimits(t *testing.T) {
 			h.Close()
 		}
 	}
+	// The invalid names are mostly the ASCII neighbours of the allowed ranges.
 	for name, ok := range map[string]bool{"azAZ09_$": true, "`": false, "{": false, "@": false, "[": false, "/": false, ":": false, "-": false} {
 		if err := wire.CheckFunction(name); (err == nil) != ok {
 			t.Errorf("CheckFunction(%q) = %v, want valid: %t", name, err, ok)

@@ -38,7 +38,7 @@ func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 			news, err := catalog.ReadNews(tx, nil)
 			for i := from; i < min(projects, from+1000); i++ {
 				var id ProjectID
-				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15)
+				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15) // the multiplier spreads the ids evenly
 				e := &catalog.Entry{Owner: owner, Project: fmt.Sprint("idle-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
 				if e.Works {
 					e.Plan = catalog.Plan{Due: now.AddDate(1, 0, 0).UnixMilli(), Planned: now.UnixMilli()}
@@ -153,6 +153,7 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 
 // A new deployment's schedule starts without waiting for the next run of the old schedule, whichever host has the project open.
 func TestNewSchedulesBeginAtOnce(t *testing.T) {
+	// deploysIt says whether the deployments go to the project's owning host, or to the other one.
 	for _, deploysIt := range []bool{false, true} {
 		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

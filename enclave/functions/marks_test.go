@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// The untrusted host cannot turn off rollback detection by advertising a protocol revision from before marks.
+// The untrusted host cannot turn off rollback detection by advertising a protocol revision from before marks. A mark is a state token: the
+// caller gets it with a reply, and sends it with later calls.
 func TestDowngradeKeepsRollbackDetection(t *testing.T) {
 	t.Parallel()
 	for _, says := range []string{"", "2", "5"} {
@@ -86,6 +87,7 @@ func TestSavedStates(t *testing.T) {
 	mustCall(t, c, "put", "a", "1")
 	saved := must(c.ExportState())
 	again := p.newCaller()
+	// ImportState tolerates a byte order mark and an unknown field.
 	for _, text := range [][]byte{saved, append([]byte("\ufeff"), saved...), bytes.Replace(saved, []byte("{"), []byte(`{"later":1,`), 1)} {
 		if err := again.ImportState(text); err != nil {
 			t.Fatalf("ImportState(%s): %v", text, err)

@@ -127,6 +127,7 @@ func TestCodeHashIsThatOfTheModule(t *testing.T) {
 		mustCall(t, w.client("p", string(code)), "f")
 	}
 	long := append(bytes.Clone(module), make([]byte, 16<<20)...)
+	// In each pair, the second input unpacks, at least in part, to the first, but must have a different hash.
 	for name, pair := range map[string][2][]byte{
 		"a script":       {script, gzipCode(script, 1)},
 		"gzip in gzip":   {best, gzipCode(best, 1)},
@@ -327,6 +328,7 @@ func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
 	}
 }
 
+// Twelve large modules are deployed at once, and none finishes loading. The live heap must stay within the memory budget.
 func TestModulesThatLoadCountInTheBudget(t *testing.T) {
 	testtier.Release(t) // alone, because it measures the heap
 	const limit, modules = 128 << 20, 12

@@ -145,8 +145,8 @@ func (r unreachedRegister) Swap(ctx context.Context, version uint64, digest [32]
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// A host removes the remains of an interrupted migration from the table only when no other host can confirm a write to them any
-// more.
+// The first attempt at a migration fails, and leaves a copy in the table. Just before the second attempt removes that copy, another host
+// tries to write to it. That write may fail, but if it is confirmed, it must not be lost.
 func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)

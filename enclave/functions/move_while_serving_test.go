@@ -29,7 +29,7 @@ func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*testSite, *persis
 // approveMove is a callback for MoveTo that lets the migration proceed.
 func approveMove() error { return nil }
 
-// moveTo gives the host a table.
+// moveTo starts the host's migration into a table. Existing projects stay in files until MoveProject or moveAll migrates them.
 func (w *testHost) moveTo(table persist.Table, address string) {
 	w.t.Helper()
 	if _, err := w.host.MoveTo(w.t.Context(), table, address, approveMove); err != nil {
@@ -125,7 +125,7 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 		mustCall(t, other, "add", "count")
 		s.resumeCall()
 		all.Wait()
-		if got := mustCall(t, c, "get", "count"); len(got) != waitingCalls+3 || got[1] != 's' {
+		if got := mustCall(t, c, "get", "count"); len(got) != waitingCalls+3 || got[1] != 's' { // plus the s and two quotes
 			t.Errorf("after all calls: %s, want s followed by 20 x", got)
 		}
 		if left := s.firstHost().InFiles(); len(left) != 1 || left[0] != s.projectID("q") {
@@ -262,7 +262,7 @@ func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
 		}
 		key := mustCall(t, s.client("p", "v1"), "key")
 		for i, w := range []*testHost{hosts[1], hosts[0]} {
-			w.moveTo(table, "http://host-"+string(rune('1'-i)))
+			w.moveTo(table, "http://host-"+string(rune('1'-i))) // host-1, then host-0
 			w.moveAll()
 			if there, err := persist.Exists(w.cfg.Files, catalog.Apart+storeName(s.projectID("p"))); err != nil || there {
 				t.Errorf("the store was set aside (error: %v), want it removed", err)
@@ -319,7 +319,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	for name, newer := range map[string]struct {
 		code     string
 		settings Settings
-		apart    bool
+		apart    bool // the host must set its file aside, and refuse the call
 	}{"other code": {"v2", storesNothing, true}, "other settings": {"v1", limited, true}, "the same": {"v1", storesNothing, false}} {
 		synctest.Test(t, func(t *testing.T) {
 			s, table := newSiteWithFiles(t)
@@ -343,7 +343,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	}
 }
 
-// Callers do not wait for ever for a copy that does not end.
+// If the copy of a project into the table stalls, a waiting call fails with ErrBusy instead of blocking indefinitely.
 func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t)
@@ -384,7 +384,7 @@ func TestSchedulesRunDuringAStalledMigration(t *testing.T) {
 	})
 }
 
-// Long calls that have waited for one project do not hold up those that have waited for another.
+// Two projects migrate, and a call waits for each. The first call then runs for a long time, which must not delay the second.
 func TestWaitingCallsOfOneProjectDoNotBlockAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 4 })

@@ -298,7 +298,9 @@ func sealRawRequest(t *testing.T, w *testHost, info, body []byte) ([]byte, *mail
 	return request, opener
 }
 
-// An order never runs twice. Any genuine process, such as one with an empty disk, can refuse it as stale while its first copy stays valid.
+// The untrusted host diverts a deletion to a genuine host with an empty disk, which refuses its session as stale. The order is still valid
+// at the real site, so the client must report an unknown outcome instead of retrying. When the order arrives there later, it must not delete
+// a new project of the same name.
 func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -392,7 +394,7 @@ func TestListNeverReturnsAPartialResult(t *testing.T) {
 			cold := s.addHost()
 			table.left.Store(page)
 			_, err := cold.client("p", denyList).Call(t.Context(), function, args(list...))
-			missed := table.left.Swap(0) <= 0
+			missed := table.left.Swap(0) <= 0 // whether the call reached the failing read
 			if n := requests.Swap(0); n > 0 {
 				t.Errorf("without page %d, the function has sent the secret to somebody who is revoked. Its caller gets: %v", page, err)
 			}

@@ -81,7 +81,7 @@ func TestDatabaseOutageAndRollback(t *testing.T) {
 		}
 		s.partitionHosts()
 		mustCall(t, s.client("p", "v1"), "add", "count") // at the first host
-		time.Sleep(2 * time.Second)                      // a write right after another one asks the database only with its commit
+		time.Sleep(2 * time.Second)                      // a write soon after another would skip the freshness check before its commit
 		table.old.Store(old)
 		for range 2 {
 			expectRefusal(t, s.hosts[1].client("p", "v1"), CodeStorageRolledBack, "add", "count")

@@ -36,7 +36,8 @@ func (d lostReplyRegister) Swap(ctx context.Context, version uint64, digest [32]
 	return err
 }
 
-// A call whose changes may have been stored gets an unknown outcome. After a refusal, its caller would repeat it.
+// The cluster applies a call's register update, but its response is lost. The change is stored, so the caller must get an unknown outcome. A
+// refusal would make it repeat the call.
 func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -212,20 +213,21 @@ func (d *chaosRun) deliverUnreliably(r *http.Request) (*http.Response, error) {
 	d.kept = append(d.kept, func(m *machine) { _, _ = deliver(d.t.Context(), m) })
 	d.mu.Unlock()
 	switch d.randomBelow(25) {
-	case 0:
+	case 0: // drop the request
 		return nil, errNoAnswer
-	case 1:
+	case 1: // deliver it, but forge a refusal
 		_, _ = deliver(r.Context(), d.anyMachine())
 		w := httptest.NewRecorder()
 		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, "nothing has happened")
 		return w.Result(), nil
-	case 2:
+	case 2: // deliver it twice
 		_, _ = deliver(r.Context(), d.anyMachine())
 	}
 	return deliver(r.Context(), d.anyMachine())
 }
 
-// breakMachines gives a fault to one machine after the other, and sets their clocks.
+// breakMachines injects one random fault after another until ctx ends. With each fault, it also sets a random machine's clock up to 60 hours
+// ahead or behind. It adds a new machine for each one that dies.
 func (d *chaosRun) breakMachines(ctx context.Context) {
 	for ctx.Err() == nil {
 		m, fault := d.anyMachine(), int32(d.randomBelow(machineFaults))
@@ -253,6 +255,7 @@ func (d *chaosRun) breakMachines(ctx context.Context) {
 	}
 }
 
+// callOnce calls a randomly chosen function, and records what the caller learnt.
 func (d *chaosRun) callOnce(ctx context.Context, c *Client, name string) {
 	functions := []string{"add", "add", "add", "add", "read", "pay", "pay", "throw", "payAndThrow", "slow", "endless", "start"}
 	r := &recordedCall{name: name, function: functions[d.randomBelow(len(functions))]}
@@ -312,6 +315,7 @@ func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 			r.outcome == OutcomeNotHappened && stored+len(fetched) > 0:
 			t.Errorf("%s of %s was told %s (%v). It was stored %d times, and has fetched %d times", r.function, r.name, r.outcome, r.err, stored, len(fetched))
 		}
+		// Every state that a call revealed must be a prefix of the final ledger, and must include all calls confirmed before it began.
 		for _, saw := range append(r.saw, fetched...) {
 			if !strings.HasPrefix(whole, saw) {
 				t.Errorf("%s of %s saw a state that was never committed (%v)", r.function, r.name, r.err)
@@ -343,6 +347,7 @@ func TestOutcomesUnderRandomFaults(t *testing.T) {
 				callers.Go(func() {
 					for n := range 25 {
 						d.callOnce(t.Context(), c, fmt.Sprint(i, "-", n))
+						// Four of the callers also delete a project each, at different points of the run.
 						if name := fmt.Sprint("doomed", i); i < len(deletions) && n == 5*i+2 {
 							_, err := s.newClient(name, d.deliverUnreliably).Delete(t.Context(), s.owner, name)
 							deletions[i] = OutcomeOf(err)

@@ -180,6 +180,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 		c, other := w.client("p", "v1"), w.client("p", "v1")
 		mustCall(t, c, "put", "b", "old")
 		mustCall(t, c, "deleteAskGet", "a", "b") // teaches the host that the function only reads
+		// The first round checks the delete of "a". In the second, the call changes nothing, so its mark can be compared with the writer's.
 		for _, puts := range []string{"a", "c"} {
 			got := make(chan string)
 			go func() {
@@ -220,7 +221,7 @@ func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
 		s.deployNext("p", "v1", Settings{})
-		for asks := range s.hosts {
+		for asks := range s.hosts { // the index of the host that receives the fetching call
 			key := fmt.Sprint("a", asks)
 			var calls sync.WaitGroup
 			calls.Go(func() { mustCall(t, s.clientAt(asks, "p", "v1"), "askAdd", key) })

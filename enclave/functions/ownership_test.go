@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
+// fakeTrip is the simulated latency of one round trip.
 const fakeTrip = 300 * time.Microsecond
 
 func inLedgerSite(t *testing.T, hosts int, test func(t *testing.T, s *ledgerSite)) {
@@ -37,6 +38,8 @@ func readLedger(t testing.TB, c *Client) []string {
 	return strings.Fields(ledger)
 }
 
+// Sixteen callers each make five calls that read, fetch and write. With one host as with 16, every call fetches exactly once and is stored,
+// and a single host serves the project.
 func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 	for _, hosts := range []int{1, 16} {
 		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
@@ -92,7 +95,7 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 					t.Errorf("the first call succeeded %v after the fault, want at most %v", took, c.within)
 				}
 
-				if owner.fault.CompareAndSwap(dead, dead) {
+				if owner.fault.CompareAndSwap(dead, dead) { // only compares: a dead host does not come back
 					return
 				}
 				owner.fault.Store(healthy)
@@ -236,6 +239,7 @@ func TestHostsThatDoNotReachEachOther(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		// Only host 1, which issued the session, runs the call.
 		for i, want := range []error{ErrStaleSession, nil, ErrStaleSession} {
 			reply, err := s.hosts[i].host.Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
 			if err != nil {
@@ -247,7 +251,7 @@ func TestHostsThatDoNotReachEachOther(t *testing.T) {
 		}
 		ran++
 	}
-	if got := mustCall(t, s.client("p", "v1"), "get", "count"); len(got) != ran+2 {
+	if got := mustCall(t, s.client("p", "v1"), "get", "count"); len(got) != ran+2 { // plus two quotes
 		t.Errorf("%d calls have added %s, want one x for each", ran, got)
 	}
 }

@@ -31,9 +31,11 @@ func TestLimitsOfAProject(t *testing.T) {
 	c.HTTP.Transport = o
 	mustCall(t, c, "echo")
 	given(raised)
+	// These limits are valid, but exceed what the operator allows.
 	for _, l := range []Limits{{Memory: 129 << 20}, {Time: time.Minute + time.Second}, {Arguments: 3 << 20}, {Result: 2 << 20}, {Bundle: 3 << 20}, {Snapshot: 25 << 20}} {
 		o.expectDeployError(ErrQuota, "1", Settings{Limits: l})
 	}
+	// These limits are invalid on any host.
 	for _, l := range []Limits{{Memory: 1 << 40}, {Time: time.Hour}, {Time: time.Microsecond}, {Memory: -1}, {Memory: 9<<20 + 1}, {Bundle: 4 << 20}, {Snapshot: 65 << 20}, {Snapshot: 1}} {
 		o.expectDeployError(ErrFormat, "1", Settings{Limits: l})
 	}

@@ -162,6 +162,8 @@ func fileBytes(files *persisttest.Files) (n int64) {
 	return n
 }
 
+// All projects share the quota DiskBytes. A write beyond it is refused and damages nothing, and the host's accounting matches the files,
+// even after a restart.
 func TestDiskIsBounded(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()

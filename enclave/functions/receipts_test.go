@@ -25,7 +25,8 @@ func (r divergingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return version, digest, err
 }
 
-// A store stops if its register has another state. An idle project gets no call that would reopen it once they agree again.
+// An open store stops working if its rollback register reports a different state. No call would reopen the store of an idle project, so
+// PresentReceipts must do that once the register agrees again.
 func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -221,8 +221,8 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 	})
 }
 
-// TestFailureOfARepetitionIsUnknown: the first delivery has run, and the client repeats the call for another session. Whatever fails then, the
-// caller is not told that nothing has happened.
+// A call has run, and the untrusted host replays it after a restart, so the client gets a stale-session refusal. Whatever fails after that,
+// the client must report an unknown outcome, and never that nothing has happened.
 func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

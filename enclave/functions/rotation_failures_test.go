@@ -32,6 +32,8 @@ func TestRotationReopensAStoreThatHasStopped(t *testing.T) {
 	}
 }
 
+// The disk fails permanently at each step of a rotation in turn, and then loses its files. An open project without data must keep serving
+// calls.
 func TestProjectWithoutDataServesAfterAFailedRotation(t *testing.T) {
 	t.Parallel()
 	for step, reached := 1, true; reached; step++ {

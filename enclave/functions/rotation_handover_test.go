@@ -58,6 +58,8 @@ func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 	})
 }
 
+// A rotation begins while a host is migrating into a table. The old key version cannot be retired until the last project has left the files.
+// After that only the table holds a key version, and the project key is unchanged.
 func TestMoveIntoATableDuringARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)

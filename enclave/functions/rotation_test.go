@@ -68,6 +68,7 @@ func (r *rotatingSite) awaitKeyChange() {
 	}
 }
 
+// rotateAndRetire rotates the policy's keys, waits for re-encryption, retires the earlier versions, and restarts the first host.
 func (r *rotatingSite) rotateAndRetire() {
 	r.t.Helper()
 	r.policy.Rotate()
@@ -89,6 +90,8 @@ func (r *rotatingSite) restartHost() {
 	r.awaitKeyChange()
 }
 
+// After two rotations and retirements, active and idle projects still have their data. Functions get the same keys as before, even in
+// earlier code that is deployed again.
 func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
@@ -124,6 +127,7 @@ func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 	})
 }
 
+// A stopped host cannot re-encrypt its stores, so it blocks the retirement of their key version until it has run again.
 func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
@@ -178,6 +182,7 @@ func TestRestoredProjectMovesAgain(t *testing.T) {
 		old := r.cfg.Files.(*persisttest.Files).Clone()
 		r.policy.Rotate()
 		r.awaitKeyChange()
+		// Set the register to the old state, as operators do when they accept a restored copy.
 		n, _, _ := register.Read(t.Context())
 		if err := register.Swap(t.Context(), n+1, state); err != nil {
 			t.Fatal(err)
@@ -273,7 +278,7 @@ func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 // pins. So a new host that gets the first call returns the same keys as the old one.
 func TestProjectWithoutDataGetsItsPinsInARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const code = "getProjectKey getCodeKey"
+		const code = "getProjectKey getCodeKey" // a rotation pins only the keys whose functions the code mentions
 		r := newRotatingSite(t, false)
 		keys := func() string {
 			return mustCall(t, r.client("p", code), "key") + mustCall(t, r.client("p", code), "codeKey")
@@ -403,6 +408,7 @@ func TestOldSnapshotFinishesNoRotation(t *testing.T) {
 // All hosts agree on the project key even if the rotation did not pin it. A rotation pins a key only if the code has the text
 // "getProjectKey", but Python and modules say project_key, and later code is not known yet.
 func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
+	// Each case gives the code that is deployed before and after the rotation.
 	for name, c := range map[string]struct{ before, after string }{
 		"control":            {"getProjectKey", "getProjectKey"},
 		"Python or a module": {"project_key", "project_key"},
@@ -461,6 +467,8 @@ func (unpinnableKeys) Pin(context.Context, string, uint64) (uint64, error) {
 	return 0, workloadkeys.ErrWaiting
 }
 
+// If the cluster cannot pin the key version of a project without data, a call that asks for the key fails. Otherwise its hosts could return
+// different keys.
 func TestProjectWithoutDataGetsNoKeyWithoutAPin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnableKeys{workloadkeystest.NewPolicy("p").Keys()} })

@@ -65,6 +65,8 @@ func (w *testHost) secretOrder(value string, version uint64, change func(*wire.O
 	}
 }
 
+// A secret is visible only to its own project, survives deployments and restarts, and appears in neither the files nor the host's log. A
+// deletion that names an unknown secret deletes nothing.
 func TestSecretsOfAProject(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
@@ -122,6 +124,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 	if code := w.secretOrder(large+"x", 1, nil)(); code != CodeBadOrder {
 		t.Errorf("one byte too many, from a client that does not check: %s, want CodeBadOrder", code)
 	}
+	// Four secrets of the largest size fill the project's quota. Replacing one of them takes no more space.
 	for _, name := range []string{"A", "B", "C", "D", "D"} {
 		if err := w.putSecret(name, large); err != nil {
 			t.Fatal(err)
@@ -132,7 +135,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 	}
 	w.wantSecret("p", "v1", `null`)
 	empty := map[string][]byte{}
-	for i := range wire.MaxSecrets - 3 {
+	for i := range wire.MaxSecrets - 3 { // with the four above, this is one more than MaxSecrets
 		empty[fmt.Sprint("N", i)] = nil
 	}
 	if err := w.ownerClient().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
@@ -209,6 +212,8 @@ func TestSecretChangesOnEveryHost(t *testing.T) {
 	})
 }
 
+// Secrets cannot be combined with "data: none", whichever comes first. Code that was deployed by a release without secrets must be deployed
+// again before it can have any.
 func TestSecretsNeedDataAndNewCode(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t)

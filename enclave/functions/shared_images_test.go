@@ -49,7 +49,7 @@ func TestHostsShareImages(t *testing.T) {
 		runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
 		table := &observedTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Runner, c.Table = runner, table })
-		s.firstHost().pool.WorthKeeping = 0
+		s.firstHost().pool.WorthKeeping = 0 // keep an image of every program, however quickly it loads
 		deploy := func(project, code string, sequence uint64) {
 			t.Helper()
 			if _, err := s.clientAt(0, project, code).Deploy(t.Context(), s.owner, project, []byte(code), sequence); err != nil {
@@ -240,6 +240,7 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 	runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
 	o := newProjectOwner(t, func(c *Config) { c.Runner = runner })
 	o.host.pool.WorthKeeping = 0
+	// restart restarts the host, calls the project, and checks how often the code was evaluated and how often loaded from an image.
 	restart := func(name string, evaluations, images int64) {
 		t.Helper()
 		before, had := runner.loaded.Load(), runner.images.Load()

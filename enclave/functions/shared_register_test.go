@@ -106,7 +106,7 @@ func TestProjectsShareARegister(t *testing.T) {
 			t.Errorf("%d calls of %d projects swapped the shared register %d times and others %d times, want at most one for two calls, and 0", projects*rounds, projects, common, others)
 		}
 		for i, c := range clients {
-			if got := mustCall(t, c, "get", "count"); len(got) != rounds+3 {
+			if got := mustCall(t, c, "get", "count"); len(got) != rounds+3 { // plus the first addition and two quotes
 				t.Errorf("project %d has the counter %s, want %d additions", i, got, rounds+1)
 			}
 			if !registers.isRemoved(t, c.Target.Project) {
@@ -153,7 +153,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 				w := &testHost{t: t, cfg: cfg, host: host, runner: s.runner, owner: s.owner, target: s.target}
 				expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
 				mustCall(t, w.client("q", "v1"), "echo")
-				ran++
+				ran++ // the call to q, which was not rolled back
 				err = host.Close()
 				newest = shown.Clone() // this host has changed the hosts' store
 				newest.PutBack(store, table)

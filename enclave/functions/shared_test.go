@@ -22,7 +22,7 @@ func TestEveryHostServesAProject(t *testing.T) {
 	key := mustCall(t, c, "key")
 	for i := range 6 {
 		mustCall(t, c, "add", "count")
-		if got := mustCall(t, c, "get", "count"); len(got) != i+3 {
+		if got := mustCall(t, c, "get", "count"); len(got) != i+3 { // i+1 letters and two quotes
 			t.Fatalf("counter after %d calls = %s, want one x for each", i+1, got)
 		}
 		if mustCall(t, c, "key") != key {
@@ -275,8 +275,8 @@ func checkRoundTripsOfCall(t *testing.T, as func(*requestCounter) persist.Table)
 		synctest.Wait()
 		for _, want := range []struct {
 			function             string
-			after                time.Duration
-			reads, swaps, commit int64
+			after                time.Duration // the idle time before the call
+			reads, swaps, commit int64         // the expected register reads, register swaps and database commits
 		}{{"echo", 0, 1, 0, 0}, {"get", 0, 1, 0, 0}, {"add", 0, 0, 1, 1}, {"add", 1500 * time.Millisecond, 1, 1, 1}} {
 			for range 2 { // once through each host
 				time.Sleep(want.after) // ends before the first heartbeat

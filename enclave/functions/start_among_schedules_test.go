@@ -35,6 +35,7 @@ func (r readCountingRegister) Read(ctx context.Context) (uint64, [32]byte, error
 	return r.Register.Read(ctx)
 }
 
+// A host that starts with 200 projects, none of whose schedules is due, does not query the database or a register for each of them.
 func TestStartAmongDistantSchedulesIsCheap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const projects = 200
@@ -103,6 +104,8 @@ func (s *slowLookupTable) Head(ctx context.Context, store string, version uint64
 	return head, err
 }
 
+// The worker has a backlog of 2000 projects to resume, and each lookup takes a second. A new asynchronous call must not wait for the whole
+// backlog, and the worker must still visit every project.
 func TestNewJobOvertakesResumedProjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const projects = 2000

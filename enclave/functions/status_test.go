@@ -85,6 +85,7 @@ func TestStatusHidesDetailsOfProjects(t *testing.T) {
 	})
 }
 
+// The status shows running and queued calls, then their outcomes, and resets its counters after an idle period.
 func TestStatusOfCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -172,6 +173,7 @@ func TestStatusIsBounded(t *testing.T) {
 	if s.Projects[2].Bytes != projects {
 		t.Errorf("third project = %+v, want the largest, with %d bytes", s.Projects[2], projects)
 	}
+	// The prefix 00012 matches the 16 projects from 0x120 to 0x12f. Project i has 1+i bytes.
 	if s := w.readStatus("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
 		t.Errorf("filter by id prefixes: %d projects: %+v, want 17, with the busy one first and then the largest", len(s.Projects), s.Projects)
 	}

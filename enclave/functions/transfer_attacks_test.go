@@ -65,6 +65,7 @@ func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 }
 
 // An owner who forges pages cannot import code keys, the private data of code, or the host's own records.
+// A forged entry of ordinary kv data is accepted only in a move between different runtimes.
 func TestOwnerPlantsNothingForCode(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
@@ -122,12 +123,13 @@ func TestDataOfCodeDoesNotMove(t *testing.T) {
 		s.old.resumeCall()
 		synctest.Wait()
 		s.requireNoError(s.moveProject())
-		s.old, s.new = s.new, s.old
+		s.old, s.new = s.new, s.old // the project is now at the other site, so that becomes the source
 		s.old.deployNext("p", "v1", Settings{Data: DataSealed})
 		expectFreezeRefused("data: sealed")
 	})
 }
 
+// The destination of a move refuses a page that is truncated, repeated or out of order.
 func TestPagesAreImportedOnceAndInOrder(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
@@ -197,6 +199,8 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 	}
 }
 
+// A project is frozen and moved while a call is paused between its read and its write. The call, and a later order to set a secret at the
+// old site, are both reported as not having happened.
 func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		failed := make(chan error)
@@ -238,7 +242,7 @@ func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.firstHost().currentSession()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
 		for _, c := range []struct {
-			reader  uint64
+			reader  uint64 // the protocol revision that the client states in its signed order
 			deletes bool
 		}{{wire.SinceMoves, false}, {wire.SinceMoves - 1, true}} {
 			m.Reader, m.Invocation = c.reader, wire.NewInvocation()

@@ -102,7 +102,8 @@ func (s *twoSites) requireNoError(err error) {
 	}
 }
 
-// cutAfter lets n requests pass. The next one fails, with or without its delivery.
+// cutAfter lets n requests pass, and fails all later ones. If deliver is set, the first failing request still reaches its host, and only the
+// response is lost.
 func (s *twoSites) cutAfter(n int, deliver bool) {
 	s.network = func(to http.RoundTripper, r *http.Request) (*http.Response, error) {
 		if n--; n >= 0 {
@@ -157,6 +158,7 @@ func (s *twoSites) checkContents(r *rotatingSite, want string) {
 	}
 }
 
+// rotateAndRetire rotates the old site's policy, retires the earlier key versions, and restarts the first host of both sites.
 func (s *twoSites) rotateAndRetire() {
 	s.t.Helper()
 	s.old.policy.Rotate()
@@ -221,6 +223,8 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 // A move is interrupted at each request in turn. The two sites never serve at once, and the move can be resumed or undone.
 func TestMoveIsCutAtEachRequest(t *testing.T) {
 	testtier.Long(t)
+	// table selects a database instead of files. With deliver, the interrupted request still reaches its host. With back, the owner undoes
+	// the move before trying again.
 	for _, how := range []struct{ table, deliver, back bool }{{false, true, false}, {true, true, true}, {true, false, false}, {false, false, true}} {
 		t.Run(fmt.Sprint(how), func(t *testing.T) {
 			t.Parallel()
@@ -252,6 +256,7 @@ func TestMoveIsCutAtEachRequest(t *testing.T) {
 	}
 }
 
+// A half-finished move survives a key rotation, a retirement and a restart of both sites. It can then be completed, and undone.
 func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
@@ -295,6 +300,7 @@ func (s *twoSites) backUpAndRestore(r *rotatingSite) {
 	r.restartOnFiles(persist.Dir(dir))
 }
 
+// Both sites are restored from backups taken in the middle of a move. Neither serves the project, and the move can still be completed.
 func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
@@ -324,6 +330,7 @@ func withFullProject(t *testing.T, r *rotatingSite) (s *twoSites, size int) {
 	return s, size
 }
 
+// A project that is exactly at its size limit can be frozen, re-encrypted and moved, and arrives complete.
 func TestFullProjectMovesAndRotates(t *testing.T) {
 	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {

@@ -59,6 +59,7 @@ func (s *stallingTable) CommitAll(ctx context.Context, all []persist.StoreCommit
 }
 
 // callDuringCommit calls the script "second" while the commit of "first" is under way. That commit ends with the given result.
+// An optional script "before" prepares the data.
 func callDuringCommit(t *testing.T, result error, limits func(*Config), scripts map[string]script) (Result, error) {
 	table := &stallingTable{Table: new(persisttest.Table)}
 	s := newSite(t, 1, limits, func(c *Config) { c.Table, c.Runner = table, scriptRunner{scripts: scripts} })
@@ -84,6 +85,7 @@ func newPutScript(key string, size int) script {
 	}
 }
 
+// The second call's write exceeds the quota only together with the first call's, whose commit then fails. The second call must succeed.
 func TestFailedCommitUsesUpNoQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := callDuringCommit(t, errNoAnswer, func(c *Config) { c.TableBytes = 200 << 10 }, map[string]script{
@@ -147,6 +149,7 @@ func TestMissingKeyShowsNoFailedCommit(t *testing.T) {
 	})
 }
 
+// An entry expires before its commit is confirmed. A call that reads the unconfirmed state must not see it.
 func TestEntryExpiresDuringItsCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		res, err := callDuringCommit(t, nil, func(*Config) {}, map[string]script{

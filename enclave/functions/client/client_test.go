@@ -89,13 +89,14 @@ func (f *fakeRuntime) sealedReply(r *http.Request) []byte {
 	return sealed
 }
 
-// A request that changes something gets a fresh session, and is sent once.
+// The runtime refuses every order for a stale session. The client retries only the read-only listing. For an order that changes something,
+// it gets a fresh session first, and sends the order once.
 func TestOnlyReadOnlyOrdersAreRetried(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	for name, c := range map[string]struct {
 		give func(*Client) error
-		want string
+		want string // the requests in order: GET asks for a session, and POST sends the order
 	}{
 		"delete":  {func(c *Client) error { _, err := c.DeleteCopy(ctx, testOwner, "p", "name"); return err }, "GET POST"},
 		"adopt":   {func(c *Client) error { return c.Adopt(ctx, testOwner, "p", []byte("key")) }, "GET POST"},
@@ -135,7 +136,8 @@ func TestChangeOfSecretsIsNotSentAfterAFailedListing(t *testing.T) {
 	}
 }
 
-// The refusal names other code that the caller accepts. Without the fetch, the client would repeat the call for that code.
+// A call is refused because other code is deployed, which the caller trusts too. The client would normally repeat the call for that code.
+// Here the call has already used fetch, so the client must report an unknown outcome instead.
 func TestCallThatHasFetchedIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	next := HashCode([]byte("next"))

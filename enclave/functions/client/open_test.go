@@ -21,7 +21,7 @@ func TestPinnedValuesOverrideDeploymentFile(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		code, runtime string
-		tells         bool
+		tells         bool // the expected TellOwner: whether the owner may see the calls' logs
 	}{
 		"the owner is trusted for the code":    {runtime: "C:" + good, tells: true},
 		"the owner is trusted for the runtime": {code: good, tells: true},

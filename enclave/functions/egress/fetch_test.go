@@ -111,6 +111,8 @@ var redirects = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(status)
 })
 
+// A POST with credentials is redirected. Statuses 307 and 308 keep its method and body, while 302 and 303 turn it into a GET. A redirect to
+// an origin that the project does not list is refused without a connection.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
 	w := newFakeNetwork(t, map[string]http.Handler{"a.example": redirects, "b.example": redirects, "evil.example": echoHandler})
@@ -129,6 +131,7 @@ func TestRedirects(t *testing.T) {
 	}
 	const kept = "Accept=[\"*/*\"]\nAccept-Encoding=[\"gzip, deflate\"]\n"
 	const end = "User-Agent=[\"claviger\"]\nX-A=[\"1\"]\n"
+	// Each case has the final URL, and the request that arrives there.
 	for path, want := range map[string][2]string{
 		"307//x": {"https://a.example/x", "POST a.example /x\n" + kept + "Authorization=[\"Bearer t\"]\nContent-Length=[\"6\"]\nContent-Type=[\"text/plain\"]\nCookie=[\"c\"]\n" + end + "secret"},
 		"302//x": {"https://a.example/x", "GET a.example /x\n" + kept + "Authorization=[\"Bearer t\"]\nCookie=[\"c\"]\n" + end},
@@ -168,6 +171,7 @@ func TestRedirects(t *testing.T) {
 	}
 }
 
+// A redirect loop ends after MaxRedirects, and each redirect counts against the call's limit of MaxRequests.
 func TestEndlessRedirects(t *testing.T) {
 	t.Parallel()
 	asked := 0
@@ -191,7 +195,7 @@ func TestEndlessRedirects(t *testing.T) {
 func TestUnreadBodies(t *testing.T) {
 	t.Parallel()
 	w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write(make([]byte, 4*r.ContentLength*readAheadBytes+1))
+		_, _ = w.Write(make([]byte, 4*r.ContentLength*readAheadBytes+1)) // one byte if the request has no body, and otherwise more than is read ahead
 	})})
 	c := w.beginCall(t, w.newConfig(), "https://a.example")
 	for range 3 * maxCallRequests {

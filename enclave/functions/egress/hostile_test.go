@@ -81,6 +81,7 @@ func (e endlessReader) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// A hostile server sends an endless body, a gzip bomb, or oversized headers. Each fetch fails at the corresponding size limit.
 func TestHugeAnswers(t *testing.T) {
 	t.Parallel()
 	var bomb bytes.Buffer
@@ -208,6 +209,7 @@ func TestCompressed(t *testing.T) {
 	gz := func(w io.Writer) io.WriteCloser { return gzip.NewWriter(w) }
 	zl := func(w io.Writer) io.WriteCloser { return zlib.NewWriter(w) }
 	fl := func(w io.Writer) io.WriteCloser { z, _ := flate.NewWriter(w, 9); return z }
+	// Each key is a Content-Encoding header. Stray spaces and commas let one encoding have several cases.
 	for coding, test := range map[string]struct{ sent, want, fault string }{
 		"gzip": {pack(gz, plain), plain, ""}, "X-GZIP": {pack(gz, plain), plain, ""}, "identity": {plain, plain, ""},
 		"deflate": {pack(zl, plain), plain, ""}, "deflate, ": {pack(fl, plain), plain, ""},

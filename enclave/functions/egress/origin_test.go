@@ -61,7 +61,7 @@ func TestListFinds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	type found struct{ listed, named bool }
+	type found struct{ listed, named bool } // named: an entry without a wildcard matches
 	for text, want := range map[string]found{
 		"https://a.example": {true, true}, "https://b.wild.example": {true, false}, "https://c.b.wild.example": {true, false},
 		"https://x.wild.example": {true, true}, "http://b.example:8080": {true, true},

@@ -190,7 +190,7 @@ func TestLastByteOfTheQuota(t *testing.T) {
 	h := newHost()
 	h.kv["a"] = []byte("123456789")
 	code := []byte(`export const get = () => kv.get("a"); export const put = () => kv.put("b", new Uint8Array(9))`)
-	for n, ok := range map[int]bool{9: false, 10: true} {
+	for n, ok := range map[int]bool{9: false, 10: true} { // each function transfers a 1-byte key and a 9-byte value
 		p, err := engineFor(t).Load(t.Context(), Bundle{Code: code, Limits: Limits{HostBytes: n}})
 		if err != nil {
 			t.Fatal(err)
@@ -310,7 +310,7 @@ func TestClock(t *testing.T) {
 		const a = Date.now(), p = performance.now(); for (let i = 0; i < 1e5; i++); const b = Date.now(), q = performance.now();
 		await kv.get("x"); const c = Date.now(); return [loaded, a, b - a, q - p, c - b, new Date(0).getTimezoneOffset()] }`)
 	h := newHost()
-	h.now = time.UnixMilli(1_700_000_000_000)
+	h.now = time.UnixMilli(1_700_000_000_000) // testHost adds a second at each reading
 	if got := mustCall(t, p, "f", "[]", h); got != `[0,1700000001000,0,0,1000,0]` {
 		t.Errorf("the clock readings are %s, want [0,1700000001000,0,0,1000,0]", got)
 	}

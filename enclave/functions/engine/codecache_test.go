@@ -51,7 +51,7 @@ func TestKeptCode(t *testing.T) {
 		if err := os.WriteFile(file, damaged, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for _, want := range []int{2, 1, 1} {
+		for _, want := range []int{2, 1, 1} { // the first run fails on the damaged entry, and compiles again
 			if got, attempts := runWithCodeCache(t, module, dir); got != 42 || attempts != want {
 				t.Errorf("%s: f returned %d after %d attempts; want 42 after %d", name, got, attempts, want)
 			}

@@ -108,8 +108,9 @@ func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 	})
 }
 
-// TestBusyProgramBorrowsTheSpareProcessor: 16 callers of one program use all processors. A neighbour waits for one refuel at most, has the
-// spare processor while it keeps calling, and leaves it to the busy program afterwards.
+// Sixteen callers of one program keep all processors busy, including the spare one. The first short call of another program waits at most
+// until the next refuel, where a running call can yield. That program then keeps the spare processor while it goes on calling, and the busy
+// program gets it back afterwards.
 func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 	t.Parallel()
 	const refuel = 200 * time.Microsecond
@@ -135,6 +136,7 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 					}
 				})
 			}
+			// expect checks that the busy program uses want processors on average while the callback runs.
 			expect := func(when string, want int, during func()) {
 				start := time.Now()
 				refuels.Store(0)

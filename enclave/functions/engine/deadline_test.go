@@ -98,6 +98,7 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 		defer cancel()
 		time.Sleep(400 * time.Millisecond)
 		deadline.setIdle(true)
+		// All three stops begin when the slice is built. The loop then ends one each minute.
 		for _, start := range []func(){engineapi.StopDeadline(ctx), deadline.stopOwnTime(), engineapi.StopDeadline(ctx)} {
 			time.Sleep(time.Minute)
 			start()

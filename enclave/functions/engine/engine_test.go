@@ -78,6 +78,8 @@ func (h *testHost) KVListAfter(_ context.Context, prefix, after string, limit in
 
 func (h *testHost) ProjectKey(context.Context) ([]byte, error) { return bytes.Clone(h.key), h.fail }
 func (h *testHost) Random(p []byte) error                      { _, err := rand.Read(p); return err }
+
+// Now advances the clock by a second at each reading.
 func (h *testHost) Now() time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()

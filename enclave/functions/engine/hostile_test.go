@@ -107,6 +107,8 @@ func TestHostileFunctions(t *testing.T) {
 	}
 }
 
+// checkHostile checks for the error want. If want is nil, val is either the exact result, or texts separated by "|" of which the error must
+// contain one.
 func checkHostile(t *testing.T, res Result, err, want error, val string) {
 	t.Helper()
 	switch {

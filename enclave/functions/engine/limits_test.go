@@ -26,6 +26,7 @@ func TestLimitsAreExact(t *testing.T) {
 		"Deadline":     {func(l *Limits, v int) { l.Deadline = time.Duration(v) }, int(time.Millisecond), int(time.Hour), 1},
 		"LoadDeadline": {func(l *Limits, v int) { l.LoadDeadline = time.Duration(v) }, int(time.Millisecond), int(time.Hour), 1},
 	} {
+		// A value below the minimum is accepted only if it is 0, which selects the default.
 		for v, ok := range map[int]bool{c.lo: true, c.hi: true, c.hi + c.step: false, c.lo - c.step: c.lo == c.step, -c.step: false} {
 			var l Limits
 			c.set(&l, v)

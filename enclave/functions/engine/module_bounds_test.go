@@ -63,6 +63,7 @@ func TestOutputIsReadAtTheEnd(t *testing.T) {
 	}
 }
 
+// A module that acts as an interpreter reports its function names when it loads. A list of 2 MiB is refused.
 func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	t.Parallel()
 	const size = "\x42\x80\x80\x80\x01" // 2 MiB
@@ -73,6 +74,7 @@ func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	}
 }
 
+// A load reserves memory three times. If any reservation fails, Load returns that error.
 func TestFailedReservationEndsTheLoad(t *testing.T) {
 	t.Parallel()
 	e, full := engineFor(t), errors.New("full")
@@ -231,6 +233,7 @@ func (h nanosecondHost) Now() time.Time {
 	return time.Unix(1_800_000_000, 7**h.looks)
 }
 
+// A module reads the clock before and after a cheap host call. It must not see the nanoseconds that have passed on the host's clock.
 func TestModulesHaveNoFineGrainedClock(t *testing.T) {
 	now := func(at string) string { return "\x41\x01\x42\x00\x41" + at + "\x10\x00\x1a" } // clock_time_get(monotonic, 0, at)
 	const cancel = "\x42\x00\x10\x01\x1a"                                                 // fetch_cancel(0)

@@ -37,7 +37,8 @@ func engineWithBudget(t *testing.T) (*Engine, *Budget) {
 	return e, budget
 }
 
-// Callers must not keep a module alive by asking for it again, while no budget counts it.
+// A compiled module that no open program uses may stay cached only while the budget counts it. In each case it is counted, Trim evicts it,
+// and it is not cached at all if the budget is full.
 func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would hide the fault
 	e, budget := engineWithBudget(t)

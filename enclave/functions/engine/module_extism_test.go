@@ -51,6 +51,8 @@ func TestSecondFreeHitsNoOtherBlock(t *testing.T) {
 	}
 }
 
+// This covers the Extism imports that no plug-in development kit (PDK) calls. The input is "abcd", and use maps each import's name to the
+// instruction that calls it.
 func TestExtismImportsThatNoPDKUses(t *testing.T) {
 	t.Parallel()
 	var imports []w.Function
@@ -85,6 +87,8 @@ func TestNamesOfExports(t *testing.T) {
 	mustCall(t, library, "x_y", "[]", newHost()) // x-y would trap
 }
 
+// A WASI command can run its _start repeatedly, and exit status 0 counts as success. If another export traps, the error advises building the
+// module as a library.
 func TestCommands(t *testing.T) {
 	t.Parallel()
 	const exit, unreachable = "\x41\x00\x10\x00", "\x00"

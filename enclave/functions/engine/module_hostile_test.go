@@ -11,8 +11,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// forever is the WebAssembly code of an endless loop.
 const forever = "\x03\x40\x0c\x00\x0b"
 
+// exportsF returns a module with one table and one mutable i32 global, whose exported function f has the given code. The imports take the
+// first function indices, so "\x10\x00" calls the first import, or f itself if there is none.
 func exportsF(code string, imports ...w.Function) w.Module {
 	return w.Module{Imports: imports, Functions: []w.Function{{Name: "f", Code: code}}, Tables: []string{"\x70\x00\x01"}, Globals: []string{"\x7f\x01\x41\x00\x0b"}}
 }
@@ -26,7 +29,7 @@ func untilRefused(grow string) string { return "\x03\x40" + grow + "\x41\x7f\x47
 
 type hostileModule struct {
 	code []byte
-	want string
+	want string // a part of the expected error message
 }
 
 func hostileModules() map[string]hostileModule {
@@ -114,8 +117,8 @@ func TestModulesInTheInterpreter(t *testing.T) {
 func TestModulesAreReset(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		code string
-		idle int
+		code string // returns 0, which means success, only on fresh state
+		idle int    // the most idle instances afterwards; 0 if the instance must not be reused
 	}{
 		"memory":       {"\x41\x00\x28\x02\x00\x41\x00\x41\x01\x36\x02\x00", 1},
 		"grown memory": {"\x41\x01\x40\x00\x41\x01\x6b\x41\x80\x80\x04\x28\x02\x00\x72\x41\x80\x80\x04\x41\x01\x36\x02\x00", 1},

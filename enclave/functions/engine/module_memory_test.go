@@ -75,6 +75,8 @@ func heapOfCalls(t *testing.T, e *Engine, b Bundle, n int) int64 {
 	return max(0, most-before)
 }
 
+// Twelve calls each allocate large blocks or a deep stack, and then sleep. Together they must keep no more heap than the budget and the
+// slots for large calls allow.
 func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 	testtier.Release(t) // alone, because it measures the heap
 	const budget, memory, large, calls = 64 << 20, 64 << 20, 2, 12
@@ -99,6 +101,8 @@ func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 	}
 }
 
+// A module recurses with huge frames in the interpreter, whose stack is on Go's heap. That stack must stay below the engine's memory limit,
+// even with the higher frame limit of the translated build.
 func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	const memory = 64 << 20
@@ -122,6 +126,7 @@ func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 }
 
 // Where branches meet, each local needs a slot in the frame, and code that fills it. The size of the module does not show that.
+// The engine must still count that machine code, and must stop a shallow recursion of such frames with ErrStack.
 func TestCopiesOfLocalsAreCounted(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -146,6 +151,8 @@ func TestCopiesOfLocalsAreCounted(t *testing.T) {
 	}
 }
 
+// A reused instance must not leak how far an earlier call grew its memory. One call grows it by the length of a secret, and later calls
+// probe how many pages they can read. That number must not change.
 func TestCallsDoNotSeeHowFarEarlierOnesGrew(t *testing.T) {
 	// grow adds a page for each byte of its input. peek reads from the page with the number of its input's bytes.
 	const pages = "\x10\x00\xa7" // input_length
@@ -183,6 +190,8 @@ func (h sleepHost) Sleep() func(context.Context) error {
 	return h.webHost.Sleep()
 }
 
+// A module frees its blocks in ways that could leave their memory allocated, and then sleeps. The budget must count at least as much as the
+// call still keeps on the heap.
 func TestSuspendedCallIsChargedForFreedBlocks(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	budget := NewBudget(512 << 20)

@@ -8,6 +8,8 @@ import (
 
 // Scripts cannot reach the host primitive, but it must validate its arguments anyway. This test calls it directly, bypassing the
 // prelude. Each case is an operation number with arguments, and negative results are the refusal codes of hostcalls.go.
+// The operations are 0 log, 1 random, 2 timer, 3 advance, 4 to 7 kv get, put, delete and list, 8 project key, 9 digest, 10 HMAC, 11 seal, 12
+// open, 13 encode, 14 decode, 15 code key, 16 kv release, 17 part and 28 encoding.
 func TestPrimitiveChecksItsArguments(t *testing.T) {
 	t.Parallel()
 	const cases = `(host) => {
@@ -30,6 +32,7 @@ func TestPrimitiveChecksItsArguments(t *testing.T) {
 			[15], [16, text(64), ""], [16, "ab".repeat(32), ""], [16, "AB".repeat(32), ""], [16, "ab".repeat(31), ""], [16, "ab".repeat(32)], [16, "ab".repeat(32), text(1025)],
 		].map((args) => { try { return show(host(...args)) } catch (e) { return e.name } }));
 	}`
+	// Each line answers the same line of cases. -2 is refuseLarge, -5 refuseInvalid, -6 refuseDecrypt and -7 refuseUTF8.
 	want := []string{
 		"-5", "-5", "-5", "-5", "-5", "-5",
 		"undefined", "undefined", "undefined", "-5", "-5", "-5", "-5", "-5", "undefined", "-5",

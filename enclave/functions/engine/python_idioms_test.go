@@ -88,6 +88,8 @@ func TestPythonSocketErrorsSuggestFetch(t *testing.T) {
 	))
 }
 
+// Python logs warnings and unhandled errors on its own. These lines name the file, but must not quote source text or values, which may be
+// secret. "hunter2" stands for such a secret.
 func TestPythonLogsNoSourceByItself(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -59,7 +59,8 @@ func loadPythonCode(t testing.TB, main string, more ...string) *Program {
 	return p
 }
 
-// wantPythonResults makes a function of each body, and compares its result.
+// wantPythonResults runs each case as a function in a module that begins with the code top. A case is the function's body, and either its
+// result as JSON or the beginning of its exception.
 func wantPythonResults(t *testing.T, top string, host func() Host, cases [][2]string) {
 	t.Helper()
 	for i, c := range cases {
@@ -397,6 +398,8 @@ func TestPythonIsCompiledOnce(t *testing.T) {
 	p.Close(t.Context())
 }
 
+// A small bundle with deeply nested paths creates many directories in memory. A program's size must account for them, and extreme nesting is
+// refused.
 func TestFoldersOfPythonAreCounted(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	// A stand-in for the interpreter: the files do not depend on it.

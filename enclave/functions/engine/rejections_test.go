@@ -56,6 +56,7 @@ func TestManyRejections(t *testing.T) {
 	p := loadProgram(t, `export function f(n, fail) { for (let i = 0; i < 300; i++) console.log(i); for (let i = 0; i < n; i++) Promise.reject(i); if (fail) throw new Error("f") }`)
 	for _, args := range []string{"[1000]", "[1000, true]"} {
 		res, err := p.Call(t.Context(), "f", []byte(args), newHost())
+		// The log has 256 lines of the script, a count of dropped lines, maxReported rejections, and a count of the others.
 		if (err != nil) != (args != "[1000]") || len(res.Logs) != 256+1+maxReported+1 {
 			t.Fatalf("%s: %d lines, %v; want %d lines, and an error only if the script throws", args, len(res.Logs), err, 256+1+maxReported+1)
 		}

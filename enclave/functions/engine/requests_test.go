@@ -25,6 +25,7 @@ func (h onlyFetch) Fetch(context.Context, *FetchRequest) (*FetchResponse, error)
 // they write to memory outside the sandbox, and would panic.
 func TestBodiesHaveOneReader(t *testing.T) {
 	t.Parallel()
+	// The operations are 20 fetch, 21 read, 22 cancel, 23 wait and 24 result. The result -5 is refuseInvalid.
 	const script = `(host) => {
 		const end = () => { const id = host(23, -1); host(24); return id };
 		const id = host(20, '{"Method":"GET","URL":"https://a"}', undefined);

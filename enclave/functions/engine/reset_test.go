@@ -64,7 +64,8 @@ func randomStatement(random *rand.Rand, arraySize int) string {
 	return statements[random.IntN(len(statements))]
 }
 
-// The translated engine resets only the memory that has marks. A write without a mark would reach the next caller.
+// The translated engine marks each block of memory that it writes, and resets only those. An unmarked write would leak to the next caller.
+// So after each randomly generated function and a reset, the memory must equal the snapshot.
 func TestResetLeavesNothingOfGeneratedPrograms(t *testing.T) {
 	t.Parallel()
 	for seed, c := range []struct{ arraySize, functions int }{{1 << 18, 60}, {1 << 20, 60}, {20 << 20, 12}} { // marks repeat after 16 MiB

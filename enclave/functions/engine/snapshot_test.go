@@ -41,7 +41,7 @@ func TestWipeFreeKeepsToItsMemory(t *testing.T) {
 		heap  []byte
 		wiped int
 	}{
-		"a free block":                {heap(64|used, 64|free, 64|used), 32},
+		"a free block":                {heap(64|used, 64|free, 64|used), 32}, // the allocator still uses the first 32 bytes
 		"a block of no size":          {heap(64|used, 0, 64|free), 0},
 		"a block that is too large":   {heap(64|used, 64|used, 128|free), 0},
 		"a block that is only a head": {heap(64|used, 64|free)[:68], 0},

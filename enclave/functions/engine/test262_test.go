@@ -190,7 +190,7 @@ func (r *standardRunner) runTest(ctx context.Context, test *standardTest) error 
 		}
 	}
 	var failure error
-	once := !test.hasFlag("module") && !test.hasFlag("raw")
+	once := !test.hasFlag("module") && !test.hasFlag("raw") // only such a test runs in both modes, unless a flag excludes one
 	if !once || !test.hasFlag("onlyStrict") {
 		failure = r.runMode(ctx, test, includes, test.code)
 	}

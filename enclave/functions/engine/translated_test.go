@@ -42,7 +42,8 @@ func loadWith(t testing.TB, e *Engine, source string) *Program {
 	return p
 }
 
-// The identity covers every byte of memory after the prelude, and binds the images of programs. So hosts of both kinds share images.
+// The translated engine gives the same result, fuel and memory use as wazero's compiler. It also has the same identity, which covers all
+// memory after the prelude. Images are bound to that identity, so hosts of both kinds can share them.
 func TestTranslationEqualsCompiler(t *testing.T) {
 	t.Parallel()
 	compiled := compiledEngine(t)
@@ -71,7 +72,8 @@ func TestTranslationEqualsCompiler(t *testing.T) {
 	}
 }
 
-// Each caller is like a connection that stays open after a call that recursed without end. The test measures the process, so it runs alone.
+// After a call has hit the stack limit, its caller's goroutine must not keep the grown stack. Each caller stays alive, like an open
+// connection. The test measures the whole process, so it is not parallel.
 func TestCallersKeepNoDeepStacks(t *testing.T) {
 	p := loadProgram(t, `export const f = () => JSON.parse("[".repeat(1e6))`)
 	stacks := func() int64 {

@@ -58,6 +58,8 @@ func compileAndMeasure(t *testing.T, wasm []byte) (took time.Duration, most uint
 	}
 }
 
+// The fuel checks that the meter inserts take time to compile too. The test finds the largest accepted number of functions full of such
+// checks, and extrapolates their compile time. It must stay within three times maxCompileTime.
 func TestChargesCountInTheCostOfCompiling(t *testing.T) {
 	testtier.Long(t)
 	const repeats, locals = 10_000, 1000

@@ -184,6 +184,7 @@ func TestRemainders(t *testing.T) {
 	}
 }
 
+// Code costs fuel in proportion to the instructions that it runs, whether it is straight, has jumps or empty loops, or is one long loop.
 func TestLongCodeIsCharged(t *testing.T) {
 	t.Parallel()
 	work := strings.Repeat("\x41\x00\x1a", 100) // 200 instructions
@@ -204,8 +205,9 @@ func TestLongCodeIsCharged(t *testing.T) {
 	}
 }
 
+// refused maps a part of the expected error message to a module that RewriteForeign must refuse.
 var refused = map[string]w.Module{
-	"global 1 does not exist":   withCode("\x42\x3f\x24\x01"), // the fuel, in the output
+	"global 1 does not exist":   withCode("\x42\x3f\x24\x01"), // after rewriting, global 1 would be the fuel
 	"function 1 does not exist": withCode("\x10\x01"),
 	"type 1 does not exist":     withCode("\x02\x01\x0b"),
 	"a branch leaves":           withCode("\x0c\x01"),
@@ -240,6 +242,7 @@ func TestForeignRefusals(t *testing.T) {
 	if _, err := RewriteForeign([]byte("\x00asm\x0d\x00\x01\x00")); err == nil || !strings.Contains(err.Error(), "wasip2") {
 		t.Errorf("a component: %v; want a refusal that names wasip2", err)
 	}
+	// This module writes to a global that does not exist until the meter adds its own.
 	writesFuel := bytes.Replace(sampleModule(), append([]byte{opGlobalSet}, paddedZero...), []byte{0xac, opGlobalSet, 0x82, 0x80, 0x80, 0}, 1)
 	if _, err := Rewrite(writesFuel); err == nil || !strings.Contains(err.Error(), "global 2 does not exist") {
 		t.Errorf("Rewrite of an invalid module: %v; want a refusal of global 2", err)

@@ -124,6 +124,7 @@ func TestFuelStopsLoops(t *testing.T) {
 	}
 }
 
+// The meter allows the rig's 50 nested frames, traps at the next one, and charges fuel for recursion.
 func TestDepth(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)
@@ -147,6 +148,7 @@ func TestDepth(t *testing.T) {
 }
 
 // TestStackGuard moves the stack pointer to its limit and below, also beyond zero where it wraps.
+// The pointer starts at 1000, and the stack spans the addresses 100 to 1000.
 func TestStackGuard(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
@@ -166,6 +168,8 @@ func TestStackGuard(t *testing.T) {
 	}
 }
 
+// A module sees its own page count, whatever the size of the real memory. grow returns the previous count, or 0xffffffff if the request
+// exceeds the rig's limit of 4 pages.
 func TestVirtualMemory(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)
@@ -268,6 +272,7 @@ func TestBulk(t *testing.T) {
 	}
 }
 
+// Rewrite adds the host's function to the table, in slot 1. The rig's function returns its arguments 1 to 4 as the digits of 4321.
 func TestCallSlot(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)

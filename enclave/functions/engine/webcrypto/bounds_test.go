@@ -43,7 +43,7 @@ func TestBounds(t *testing.T) {
 	long, longest := make([]byte, maxKey+1), make([]byte, maxKey)
 	for name, tc := range map[string]struct {
 		r          Request
-		key, third []byte
+		key, third []byte // third is Run's extra input, such as a signature or a salt
 		data       []byte
 		want       error
 	}{

@@ -85,9 +85,9 @@ func TestEncryption(t *testing.T) {
 	secret, third := bytes.Repeat([]byte{7}, 32), bytes.Repeat([]byte{1}, 16)
 	for name, tc := range map[string]struct {
 		r          Request
-		to, from   []byte
-		more       int  // how many bytes longer the ciphertext is
-		cut, flips bool // whether truncation and a flipped bit are detected
+		to, from   []byte // the keys for encryption and for decryption
+		more       int    // how many bytes longer the ciphertext is
+		cut, flips bool   // whether truncation and a flipped bit are detected
 	}{
 		"CBC":  {Request{Algorithm: "AES-CBC"}, secret, secret, 16, true, false},
 		"CTR":  {Request{Algorithm: "AES-CTR", Length: 64}, secret, secret, 0, false, false},

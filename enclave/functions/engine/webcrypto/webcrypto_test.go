@@ -29,7 +29,7 @@ func TestLimits(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		r                Request
-		key, data, third []byte
+		key, data, third []byte // third is Run's extra input, here the counter block
 		want             error
 	}{
 		"no such thing":              {Request{Do: "guess"}, nil, nil, nil, ErrUnsupported},

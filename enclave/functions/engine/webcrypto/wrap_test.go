@@ -18,6 +18,7 @@ func TestWrap(t *testing.T) {
 		return b
 	}
 	seal, open := Request{Do: "encrypt", Algorithm: "AES-KW"}, Request{Do: "decrypt", Algorithm: "AES-KW"}
+	// Each case has the wrapping key, the key data and the wrapped result.
 	for _, tc := range [][3]string{
 		{"000102030405060708090a0b0c0d0e0f", "00112233445566778899aabbccddeeff", "1fa68b0a8112b447aef34bd8fb5a7b829d3e862371d2cfe5"},
 		{"000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", "00112233445566778899aabbccddeeff000102030405060708090a0b0c0d0e0f",

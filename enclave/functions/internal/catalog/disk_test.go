@@ -58,8 +58,8 @@ func TestDiskEnforcesByteQuotas(t *testing.T) {
 	one, two := &usage{}, &usage{}
 	for i, c := range []struct {
 		of      *usage
-		n       int64
-		written bool
+		n       int64 // the change of that project's usage, in bytes
+		written bool  // the bytes are already on disk, so they cannot be refused
 		want    error
 	}{
 		{one, 101, false, ErrDisk}, {one, 100, false, nil}, {one, 1, false, ErrDisk}, {two, 51, false, ErrDisk}, {two, 50, false, nil},

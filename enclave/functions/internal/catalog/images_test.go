@@ -30,14 +30,15 @@ func TestImagesEvictLeastRecentlyUsed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	// Ten images fill the quota of 10 KiB.
 	for project := range byte(10) {
 		put(key(project, 0), 1<<10)
 	}
 	now = now.Add(2 * imageUsedStep)
 	images.Used(t.Context(), key(0, 0))
-	put(key(10, 0), 2<<10)
-	put(key(0, 1), 1<<10)
-	put(key(0, 2), 1<<10)
+	put(key(10, 0), 2<<10) // evicts projects 1 and 2, because project 0 was just used
+	put(key(0, 1), 1<<10)  // evicts project 3
+	put(key(0, 2), 1<<10)  // evicts key(0, 0), because a project keeps only two images
 	want := []ImageKey{key(0, 1), key(0, 2), key(4, 0), key(5, 0), key(6, 0), key(7, 0), key(8, 0), key(9, 0), key(10, 0)}
 	all, err := images.readRecords(t.Context(), prefixImage)
 	if left := slices.Sorted(maps.Keys(all)); err != nil || !slices.Equal(left, want) {

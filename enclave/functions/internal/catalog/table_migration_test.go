@@ -8,6 +8,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
+// If a project's files cannot be opened during a migration, the check returns that error, so that the migration can be retried. ErrElsewhere
+// would make the host set the files aside.
 func TestOpenErrorDoesNotSetProjectAside(t *testing.T) {
 	from := &Files{Config: Config{Files: persisttest.NewFiles()}}
 	_, cause := from.Deployment(t.Context(), wire.ProjectID{1})

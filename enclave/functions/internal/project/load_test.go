@@ -22,6 +22,8 @@ func (c *crowdedCompiler) Compile(_ context.Context, b engine.Bundle) (release f
 	return func() {}, err
 }
 
+// Other requests take all free memory just as a compilation ends. The load must still succeed with the memory that it has already reserved,
+// and release all of it afterwards.
 func TestCompiledModuleKeepsMemoryForItsLoad(t *testing.T) {
 	t.Parallel()
 	pl := testProject(t).pool

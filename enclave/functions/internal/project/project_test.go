@@ -160,6 +160,7 @@ func textBytes(entries ...wire.LogEntry) (n int) {
 	return n
 }
 
+// The owner's log limits the size of one entry, of the entries that wait in memory, and of the stored log.
 func TestOwnersLogIsBounded(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)

@@ -54,14 +54,14 @@ func TestCountsForOldHosts(t *testing.T) {
 		counting := n.addHost()
 		ask := askAbout(t, n.addOldHost(), counting, 3)
 		ask(askBegin, 1, "")
-		ask(askBegin, 1, "") // a duplicate from the network
-		ask(askBegin, 2, wire.CodeRate)
+		ask(askBegin, 1, "")            // a duplicate from the network
+		ask(askBegin, 2, wire.CodeRate) // call 1 is still in flight
 		ask(askEnd, 1, "")
 		for call := byte(3); call <= 4; call++ {
 			ask(askBegin, call, "")
 			ask(askEnd, call, "")
 		}
-		ask(askBegin, 5, wire.CodeRate)
+		ask(askBegin, 5, wire.CodeRate) // calls 1, 3 and 4 have used up the 3 calls a minute
 		time.Sleep(time.Minute)
 		ask(askBegin, 6, "")
 		time.Sleep(inFlightExpiry + time.Second) // the end of call 6 is never reported
@@ -69,6 +69,8 @@ func TestCountsForOldHosts(t *testing.T) {
 	})
 }
 
+// An old host's report that a call begins may be duplicated, or arrive after the call's end. Such a report is refused, and uses up neither
+// the caller's one concurrent call nor its 2 calls a minute.
 func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 	n := newNetwork(t)
 	ask := askAbout(t, n.addOldHost(), n.addHost(), 2)
@@ -80,6 +82,7 @@ func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 	ask(askBegin, 3, "")
 }
 
+// An old host leaves or dies while it runs a caller's only permitted concurrent call. The caller can then call through another host.
 func TestCallsOfDepartedOldHostStopCounting(t *testing.T) {
 	for name, end := range map[string]func(old, counting *Shared) error{
 		"it has left": func(old, counting *Shared) error { _ = old.Close(); return counting.sendHeartbeat(t.Context()) },

@@ -57,7 +57,7 @@ func TestFiles(t *testing.T) {
 			t.Errorf("path_open(%q) = errno %d, want %d", path, got, want)
 		}
 	}
-	if got := open("new", 1); got != errRofs {
+	if got := open("new", 1); got != errRofs { // 1 is O_CREAT
 		t.Errorf("creating a file: %d, want errRofs", got)
 	}
 	if got := open("lib/./a", 0); got != success {
@@ -81,6 +81,8 @@ func TestFiles(t *testing.T) {
 	}
 }
 
+// WASI functions return the right errno. The steps run in order. Clocks 0 to 3 exist, descriptors 1 and 2 are standard output and error, and
+// a path is an address and a length in memory, so 0, 5 is "lib/a". Closing a descriptor does not affect an earlier clone.
 func TestErrorNumbers(t *testing.T) {
 	p, memory := newProcess(t), append([]byte("lib/a"), make([]byte, 64)...)
 	before := p.Clone()

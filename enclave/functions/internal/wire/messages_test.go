@@ -89,6 +89,7 @@ func TestDecodeIsStrict(t *testing.T) {
 	if _, err := Decode[CallMessage](good); err != nil {
 		t.Fatal(err)
 	}
+	// good[0] is the CBOR map's header, so adding 1 to it announces one more entry.
 	for name, raw := range map[string][]byte{
 		"nil": nil, "trailing": append(bytes.Clone(good), 0), "cut": good[:len(good)-1],
 		"an empty map":   {0xa0},

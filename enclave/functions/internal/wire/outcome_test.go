@@ -59,7 +59,7 @@ func TestOutcomeOf(t *testing.T) {
 	for name, c := range map[string]struct {
 		err     error
 		want    Outcome
-		refused bool
+		refused bool // whether the error matches ErrRefused
 	}{
 		"success":                        {nil, OutcomeHappened, false},
 		"a result that does not fit":     {fmt.Errorf("%w: f", ErrResult), OutcomeHappened, false},

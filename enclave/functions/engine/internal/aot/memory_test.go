@@ -53,6 +53,7 @@ func (m *usedMemory) Read(at, size uint32) ([]byte, bool) {
 	return m.all[at : at+size], true
 }
 
+// resetMemory returns a new Memory with the snapshot's contents, and zeroes the snapshot's count of copied bytes.
 func resetMemory(s *flatSnapshot) *Memory {
 	m := &Memory{unmarked: &usedMemory{all: make([]byte, len(s.content))}, written: new(code.Marks)}
 	m.Reset(s)
@@ -60,6 +61,8 @@ func resetMemory(s *flatSnapshot) *Memory {
 	return m
 }
 
+// Reset undoes every kind of write, including one through the slice that Read returns, and copies only a few blocks to do so. The addresses
+// include block boundaries, and the point at which the table of dirty marks wraps around.
 func TestResetUndoesTheHost(t *testing.T) {
 	t.Parallel()
 	const block, period = 1 << code.BlockBits, len(code.Marks{}) << code.BlockBits

@@ -119,7 +119,8 @@ func readMemory(in api.Module) []byte {
 	return all
 }
 
-// A load and a store move over the end of the memory byte by byte, and over the end of the address space.
+// The translation must trap exactly where the interpreter does. The test moves a load and a store byte by byte across the end of the memory,
+// and across the end of the 32-bit address space, where the address must not wrap around.
 func TestBoundsOfMemory(t *testing.T) {
 	t.Parallel()
 	testtier.Long(t)
@@ -142,6 +143,7 @@ func TestBoundsOfMemory(t *testing.T) {
 }
 
 // Every export gets arguments that no correct caller would pass. That stands for a script that has corrupted the engine's heap.
+// The translation must give the same results, traps, memory and fuel as the interpreter.
 func TestWildArguments(t *testing.T) {
 	t.Parallel()
 	testtier.Long(t)
@@ -189,7 +191,7 @@ func TestGrowth(t *testing.T) {
 	}
 }
 
-// The memory of a closed instance may belong to another tenant.
+// Calling a closed instance must fail, because its memory may already belong to another tenant.
 func TestClosedInstance(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

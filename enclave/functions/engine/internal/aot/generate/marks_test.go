@@ -10,6 +10,7 @@ func markStatement(statement string) (string, error) {
 	return string(marked), err
 }
 
+// The generator rewrites each write to memory so that it also marks the written block. A reset restores only marked blocks.
 func TestEachWriteGetsItsMark(t *testing.T) {
 	t.Parallel()
 	const store, bulk = "{ markAt := a + 1; m.Written[uint16(markAt>>BlockBits)] = 1; ", "{ markAt, markSize := a, n; m.Written.Add(uint64(markAt), uint64(markSize)); "
@@ -30,7 +31,8 @@ func TestEachWriteGetsItsMark(t *testing.T) {
 	}
 }
 
-// Another version of wasm2go, or another module, may write in a new way.
+// Another version of wasm2go, or another module, may write to memory in a new way. Such a write would have no mark and survive the reset, so
+// the generator must refuse every use of memory that it does not know.
 func TestUnknownUseOfMemoryIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, statement := range []string{
