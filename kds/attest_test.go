@@ -22,7 +22,7 @@ func TestAttestVerdicts(t *testing.T) {
 		ok     bool
 		code   api.Code
 		stage  string
-		claims bool
+		claims bool // whether the verdict includes the evidence's claims
 	}{
 		"genuine":             {func(*api.AttestRequest) {}, true, "", "", true},
 		"report data":         {func(r *api.AttestRequest) { r.ReportData = &same }, true, "", "", true},

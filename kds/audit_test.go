@@ -31,7 +31,8 @@ func auditWorld(t *testing.T) *holdWorld {
 	return w
 }
 
-// grantBy returns a request with a grant for the longest allowed time.
+// grantBy returns an audit request with a grant, which is a signed statement that allows reading the policy's audit trail. The grant is valid
+// for the longest allowed time.
 func (w *holdWorld) grantBy(signer governtest.Person, changes ...func(*govern.Statement)) api.AuditRequest {
 	st := &govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: w.id, Epoch: 1, Policy: w.ordersPolicy.ID, Name: w.ordersPolicy.Name}
 	st.Expires = w.clock.Add(govern.MaxOpen).Format(time.DateOnly)
@@ -54,6 +55,7 @@ func (w *holdWorld) revokedBuildOn(machine string) api.Evidence {
 	return w.newEvidence(w.newPlatform(machine, attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN = 1 }))
 }
 
+// Keys, secrets and certificates each add a line to the audit trail, and that line matches its leaf in the transparency log.
 func TestEveryKindOfReleaseHasALine(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
@@ -95,6 +97,8 @@ func TestLinesOutliveARotationAndARetirement(t *testing.T) {
 	}
 }
 
+// The cluster reaches LevelAudit while a key release without an audit record is in flight. The node must propose the release again with a
+// record, so that it appears in the audit trail.
 func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 	t.Parallel()
 	base, p := newPolicyWorldAt(t, state.LevelAudit-1, ordersDocument(3))
@@ -171,6 +175,7 @@ func TestAuditNeedsAValidCursorAndAQuorum(t *testing.T) {
 	}
 }
 
+// A grant for the audit trail authorises no other request, and cannot cover a whole team.
 func TestGrantOnlyReadsTheTrail(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
@@ -195,6 +200,8 @@ func TestGrantOnlyReadsTheTrail(t *testing.T) {
 	}
 }
 
+// A revoked build tries every operation twice. Each row of refusals must count two, although the node decides each request of the second round
+// more than once.
 func TestEachRefusalCountsOnce(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
@@ -225,6 +232,7 @@ func TestEachRefusalCountsOnce(t *testing.T) {
 	}
 }
 
+// Relayed evidence, malformed requests and a lost quorum do not appear among a policy's refusals.
 func TestRelayedEvidenceAndFailuresMakeNoRow(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
@@ -241,6 +249,8 @@ func TestRelayedEvidenceAndFailuresMakeNoRow(t *testing.T) {
 	}
 }
 
+// One machine floods a node with refused requests. The refusals of other machines stay listed, nothing is written to the Raft log, and the
+// host sees no secret's name in the node's log or metrics.
 func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
 	t.Parallel()
 	const requests = 300
@@ -272,6 +282,7 @@ func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
 	}
 }
 
+// Floods at 130 policies exceed the node's limit on rows of refusals. A policy with a single row keeps it.
 func TestRefusalsOfAllPoliciesAreBounded(t *testing.T) {
 	t.Parallel()
 	const flooded = 130
@@ -304,13 +315,14 @@ func TestEntryOmitsTheKnownValuesOfARecord(t *testing.T) {
 	w.tryAllOperations(w.evidenceOfBuild(1))
 	whole := w.readTrail().Lines[0].Record
 	record := must[*api.Record](t)(api.ParseRecord(whole))
-	const threeLengths = 6
+	const threeLengths = 6 // a length of two bytes for each omitted value
 	omitted := len(record.ClusterID) + len(record.Constraint) + len(record.Measurement)
 	if want := len(whole) - omitted + threeLengths; len(short) != want {
 		t.Errorf("the entry has %d of the record's %d bytes, want %d", len(short), len(whole), want)
 	}
 }
 
+// A full batch of the largest audit records fits one entry, and is no larger than the batcher estimates.
 func TestLargestRecordsFitAnEntry(t *testing.T) {
 	t.Parallel()
 	const most = math.MaxUint64
@@ -353,7 +365,8 @@ func TestNodeWithAWrongClockDoesNotRefuseAGrant(t *testing.T) {
 	}
 }
 
-// A reader shows a restart as a gap only if the node began to count after the policy was created.
+// A restart erases a node's refusals, and a reader reports that gap only if the node began to count after the policy was created. The host
+// restarts the node with its clock set back to hide the gap. The node must still report a start after the creation.
 func TestRestartWithAnEarlyClockLeavesAGap(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)

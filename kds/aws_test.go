@@ -81,6 +81,8 @@ func (w *holdWorld) wantAllOperationsRefused(ev api.Evidence, words string) {
 	}
 }
 
+// Every operation refuses AWS evidence unless the operators have allowed AWS. Even then, a document's user_data must have exactly the 64 bytes
+// that bind it to the channel.
 func TestAWSIsRefusedOnEveryWayInUntilItIsAllowed(t *testing.T) {
 	t.Parallel()
 	const advice = "'claviger cluster aws --allow'"
@@ -118,7 +120,8 @@ func TestAWSIsRefusedOnEveryWayInUntilItIsAllowed(t *testing.T) {
 	}
 }
 
-// A zero verifier refuses each call with attest.ErrConfig, and a changed document fails each signature check.
+// While AWS is not allowed, a node refuses its evidence before verifying any signature. Two probes show whether verification was reached: a
+// zero verifier, which fails with attest.ErrConfig, and a document with a corrupted signature.
 func TestRefusalOfAWSChecksNoSignature(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -160,7 +163,8 @@ func TestNodePolicyNamesNoEnclaveOfAWS(t *testing.T) {
 	}
 }
 
-// The cluster has no node on AWS. Workloads present a new document every two hours, for three days.
+// Workloads present a new AWS document every two hours, for three days, to a cluster without nodes on AWS. It replicates only one a day, which
+// keeps its time floor less than a day behind.
 func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -190,6 +194,8 @@ func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	wantErrorText(t, "an old document", w.wantKeyRefused("an old document", ev, req, api.CodeEvidenceRefused), "new document")
 }
 
+// A node accepts an AWS document from a few seconds before its issue until it expires after three hours. If the node's clock is minutes
+// behind, it answers "busy".
 func TestDocumentOfAWSAndTheClock(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -235,7 +241,8 @@ func TestSharedQuotaLimitsAnAttackersInstances(t *testing.T) {
 	}
 }
 
-// Each instance stays within the quota of a machine. Together they ask for more than half of the capacity for constraints.
+// An attacker's AWS instances, each within its machine's quota, try to fill the capacity for rollback registers and holds of constraints. They
+// get only half of it. New names on AWS are then refused, but existing names and SGX enclaves still work.
 func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

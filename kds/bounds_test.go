@@ -76,6 +76,7 @@ func TestListIsForApprovers(t *testing.T) {
 // A reply contains as many earlier statements as fit into maxHistoryBytes, starting with the newest.
 func TestPolicyHistoryInAReplyIsBounded(t *testing.T) {
 	t.Parallel()
+	// The table maps the size of each earlier statement to the number of statements in the reply, including the one in force.
 	for size, want := range map[int]int{maxHistoryBytes/2 - 1: 3, maxHistoryBytes / 2: 3, maxHistoryBytes/2 + 1: 2} {
 		past := state.Step{Statement: bytes.Repeat([]byte("x"), size)}
 		p := &state.Policy{Past: []state.Step{past, past, past}}

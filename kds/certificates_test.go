@@ -98,6 +98,8 @@ func verifyLeafChain(t testing.TB, chain, bundle [][]byte, name string, at time.
 	return leaf, err
 }
 
+// A certificate has its policy's SPIFFE ID, and the DNS names and lifetime that the approvers set. DNS names must lie within the domains that
+// the operators have given the team.
 func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	reply := w.mustIssue("a")
@@ -176,7 +178,8 @@ func TestHostClockCannotShiftCertificateValidity(t *testing.T) {
 	w.mustIssue("a")
 }
 
-// One node's clock is wrong. It refuses, or its certificate is valid from now until its renewal.
+// One node's clock is off by some minutes. The node must either refuse, or issue a one-hour certificate that is valid by the true time, from a
+// minute ago until half an hour from now.
 func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	if err := w.setCertificateRules(&govern.Certificates{Lifetime: "1h"}); err != nil {
@@ -232,6 +235,7 @@ func TestFirstCertificateWaitsForClockReports(t *testing.T) {
 	})
 }
 
+// Twenty certificates in twenty minutes need only one clock report from each node. Without requests, the nodes report nothing.
 func TestClocksAreReportedOnlyForCertificates(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	told := 0
@@ -258,6 +262,8 @@ func (w *caWorld) confirmRecovery() {
 	must[api.StatementReply](w.t)(w.submitStatement(w.nextStatement(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
 }
 
+// A recovery creates a new CA. Old and new certificates verify against both bundles, and the old CA leaves the bundle once all its
+// certificates have expired. After lost entries, the approvers must confirm the policy before any certificate is issued.
 func TestCertificatesAcrossRecovery(t *testing.T) {
 	w := newCAWorld(t, "a")
 	old := w.mustIssue("a")
@@ -290,7 +296,8 @@ func TestCertificatesAcrossRecovery(t *testing.T) {
 	must[*x509.Certificate](t)(verifyLeafChain(t, later.Chain, old.Bundle, "", w.clock))
 }
 
-// The old members keep their slots in a recovery, but only the first node of the new epoch runs. It releases keys alone.
+// After a recovery, the old members keep their slots but do not run. The new epoch's first node must issue certificates without their clock
+// reports. Once a second node has joined, its clock counts too.
 func TestFirstNodeOfAnEpochIssuesCertificatesAlone(t *testing.T) {
 	w := newCAWorld(t, "a")
 	w.admitMember("c", 3)

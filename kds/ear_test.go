@@ -44,6 +44,7 @@ func (w *world) attestWithToken(req api.AttestRequest) (api.Verdict, *ear.Result
 	return v, must[*ear.Result](w.t)(ear.Verify(v.Token, w.pinnedKeys(), w.clock, req.Nonce))
 }
 
+// oeReport wraps a quote in the header of an Open Enclave remote report: version 1, type 2, and the quote's size.
 func oeReport(quote []byte) []byte {
 	header := binary.LittleEndian.AppendUint32(nil, 1)
 	header = binary.LittleEndian.AppendUint32(header, 2)
@@ -70,8 +71,8 @@ func TestTokens(t *testing.T) {
 		req         api.AttestRequest
 		ok          bool
 		status      ear.Status
-		executables ear.Value
-		label       string
+		executables ear.Value // 0: no claim, 1: unknown elements, 33: unrecognized, 96: contraindicated, 99: failed verification
+		label       string    // the TEE, or "evidence" if the quote could not be verified
 	}{
 		"accepted":             {ask(good, constraint), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
 		"no constraint":        {ask(good, ""), true, ear.None, 0, "sgx"},
@@ -127,6 +128,7 @@ func TestTokens(t *testing.T) {
 		if demanded := c.req.ReportData != nil && v.Stage != "binding"; demanded != (a.EvidenceNonce != nil) {
 			t.Errorf("%s: nonce of the evidence %x, want one: %t", name, a.EvidenceNonce, demanded)
 		}
+		// The token names one policy if a constraint was evaluated, and otherwise none.
 		policies := map[bool]int{true: 1}[c.req.Constraint != "" && c.label == "sgx" && v.Stage == ""]
 		if len(a.PolicyIDs) != policies {
 			t.Errorf("%s: policies %v, want %d", name, a.PolicyIDs, policies)
@@ -281,6 +283,7 @@ func TestTokenExpiry(t *testing.T) {
 	}
 }
 
+// Attest also accepts a quote inside an Open Enclave report, but refuses a malformed report header.
 func TestReportHeader(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

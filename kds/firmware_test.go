@@ -55,6 +55,8 @@ func (w *world) firmwareNames() (names []string) {
 	}
 }
 
+// The firmware report lists the keys and policies that VMs use through a pinned launch measurement, because a firmware update changes it. SGX
+// enclaves and VMs that are allowed by their signer are not listed.
 func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 	t.Parallel()
 	allowing := func(x govern.SNP) *govern.Document {

@@ -21,6 +21,7 @@ import (
 
 var start = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
+// binding is the report data that binds evidence to the tests' channel.
 var binding = [64]byte{1, 2, 3}
 
 // store is a fake Raft store. It applies entries to one state machine immediately, and can inject failures.
@@ -175,6 +176,7 @@ func (w *world) newJudge(m *state.Machine, root attest.Root) *evidence.Judge {
 	}))
 }
 
+// newPlatform returns a simulated machine with the given TCB status. An empty status means up to date.
 func (w *world) newPlatform(name string, status attest.Status) *simpki.Platform {
 	w.t.Helper()
 	return must[*simpki.Platform](w.t)(w.pki.Platform(simpki.PlatformConfig{Name: name, TCB: status}))

@@ -32,6 +32,7 @@ func (w *holdWorld) evidenceOfBuild(n byte) api.Evidence {
 	return w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.MREnclave[0] = n }))
 }
 
+// newHoldRequest returns a request that sets a holder's key version to counter. Counter 0 removes the hold.
 func (w *holdWorld) newHoldRequest(holder string, counter uint64) api.HoldRequest {
 	return api.HoldRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Holder: must[api.Holder](w.t)(api.ParseHolder(holder)), Set: &api.Hold{Generation: min(counter, 1), Counter: counter}}
 }
@@ -66,6 +67,8 @@ func (w *holdWorld) rotateKeys() {
 	must[api.StatementReply](w.t)(w.submitStatement(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Counter = next }), alice, bob))
 }
 
+// newRetirement returns a statement that retires the key versions up to counter. gone lists holders that no longer exist, separated by spaces,
+// and force overrides all holders.
 func (w *holdWorld) newRetirement(counter uint64, gone string, force bool) *govern.Statement {
 	return w.nextStatement(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone, s.LoseDataUnsafe = counter, gone, force })
 }
@@ -88,6 +91,7 @@ func (w *holdWorld) submitRetirement(st *govern.Statement, refusedFor string) {
 	}
 }
 
+// A key version cannot be retired until each of its holders has moved to a newer one. Backups are listed, but do not block it.
 func TestRetirementWaitsForHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	ev := w.evidenceOfBuild(1)
@@ -122,6 +126,8 @@ func TestHoldRacesRetirement(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "store:late")
 }
 
+// Approvers can retire a held key version by declaring its holders gone, or by force. A program's hold then stays at the retired version.
+// Clients of API revision 10 cannot parse such statements, and must never be sent one.
 func TestRetirementCanOverrideHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	ev, pin := w.evidenceOfBuild(1), w.newHoldRequest("program:db", 1)
@@ -164,7 +170,8 @@ func TestBuildsWithoutHolds(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, list[0].Kind+":"+list[0].Name, false), "")
 }
 
-// Two guests of one image open their disks before the nodes are updated. Only one of them moves to the new version.
+// Two guests of one image open their disks before the cluster records holds. Only one of them later records a hold of the new version. The
+// holder build:earlier stands for the other, and blocks the retirement until the approvers declare it gone.
 func TestKeysFromBeforeTheHolds(t *testing.T) {
 	w := newHoldWorld(t, state.LevelHolds-1)
 	image := w.evidenceOfBuild(1)
@@ -181,6 +188,7 @@ func TestKeysFromBeforeTheHolds(t *testing.T) {
 	w.submitRetirement(w.newRetirement(2, "", false), "")
 }
 
+// Newer builds push the only user of version 1 out of the policy's bounded list of uses. It still blocks the retirement, as build:earlier.
 func TestForgottenUseStillCounts(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.releaseToOldClient(w.evidenceOfBuild(0), 1)
@@ -191,7 +199,8 @@ func TestForgottenUseStillCounts(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "build:earlier")
 }
 
-// In a VM the build is the whole image. One program in it records holds, and another does not.
+// In a VM the build is the whole image. One program in it records holds, and others only request keys. The node records a holder for each of
+// those keys, so that they block a retirement too.
 func TestUnheldKeyGetsAHolder(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	image := w.evidenceOfBuild(1)
@@ -207,6 +216,8 @@ func TestUnheldKeyGetsAHolder(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "by named:blobs (version 1), named:of-curl (version 1).")
 }
 
+// A workload repeatedly requests a disabled version under 40 names. The cluster records 32 of them as holders, and build:others for the rest,
+// which also blocks a retirement.
 func TestListsOfRequestsAreBounded(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	ev := w.evidenceOfBuild(1)
@@ -234,6 +245,8 @@ func TestListsOfRequestsAreBounded(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, strings.Join(asked, " ")+" build:others", false), "")
 }
 
+// Approvers rely on recorded refusals to see who still needs a disabled version. A node that cannot record one must report the lost quorum
+// instead of CodeDisabled.
 func TestNoRefusalWithoutItsRecord(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
@@ -247,6 +260,8 @@ func TestNoRefusalWithoutItsRecord(t *testing.T) {
 	}
 }
 
+// Below LevelDisabling, keys cannot be disabled, and a handover takes effect without signatures. From that level on, a handover is only an
+// offer to the approvers.
 func TestDisablingWaitsForAllNodes(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
 	w.rotateKeys()
@@ -283,6 +298,7 @@ func TestSameHoldCostsNoEntry(t *testing.T) {
 	}
 }
 
+// Neither a revoked build nor relayed evidence can remove a hold, so the hold still blocks a retirement.
 func TestHoldsNeedTheKeysEvidence(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.wantHoldOutcome(w.evidenceOfBuild(1), w.newHoldRequest("store:notes", 1), api.HoldDone)
@@ -298,6 +314,8 @@ func TestHoldsNeedTheKeysEvidence(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "store:notes")
 }
 
+// A store keeps holds for its newest 32 backups. A constraint has space for 15 holds of the largest size, and filling it does not affect a
+// policy.
 func TestHoldsAreBounded(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	ev := w.evidenceOfBuild(0xa1)
@@ -327,7 +345,8 @@ func TestHoldsNeedTheirLevel(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "")
 }
 
-// A program on the new kds/client gets keys while nodes are still being updated.
+// A build gets a key of version 1 before the cluster can record a holder for it. After the update, it gets another key, which has a holder.
+// The build must still block the retirement of version 1.
 func TestNewHoldDoesNotHideABuildsEarlierKeys(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
 	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), w.evidenceOfBuild(1), "tenant-1", 1))
@@ -338,7 +357,8 @@ func TestNewHoldDoesNotHideABuildsEarlierKeys(t *testing.T) {
 	w.submitRetirement(w.newRetirement(1, "", false), "build:")
 }
 
-// Earlier releases gave an app's names the oldest version. So new names get it too, until approvers say that those builds have moved.
+// Builds without holds used the oldest key version for every name. While such builds may have data, a name without a hold therefore gets that
+// version too. It gets the newest once the approvers have moved all those builds.
 func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
 	w := newHoldWorld(t, state.LevelHolds-1)
 	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
@@ -365,7 +385,8 @@ func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
 	w.submitRetirement(w.newRetirement(2, "", false), "build:")
 }
 
-// The Vault endpoint of a 0.8.0 agent reads its policy for each path like myapp/db.
+// A client of release 0.8.0 must still be able to read a policy with disabled keys, because that agent's Vault endpoint does so for each path
+// like myapp/db. It sees the history without the disabling statement, and is told to update if it submits a statement.
 func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.rotateKeys()

@@ -83,7 +83,7 @@ func TestEachPurpose(t *testing.T) {
 	}
 }
 
-// The attacks: each is refused with its reason, and nothing is released.
+// Relayed, forged, malformed and disallowed evidence is refused with its reason, and no key is released.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -234,6 +234,7 @@ func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	}
 }
 
+// A debug enclave gets its keys from a separate realm, so it cannot obtain those of the same code in production.
 func TestRealms(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -64,6 +64,7 @@ func TestApproversAcceptALongList(t *testing.T) {
 			}
 		})
 	}
+	// copies sends a request four times at once, and checks how many log entries result, and whether the statement is complete.
 	copies := func(name string, entries uint64, req api.StatementRequest, done bool) {
 		t.Helper()
 		w.wantEntryCount(name, entries, func() {
@@ -113,7 +114,8 @@ func TestLongListIsInterrupted(t *testing.T) {
 		t.Fatalf("interrupted upload: got %v, with %d registers; want CodeNoQuorum and no registers", err, w.registersOf(constraint))
 	}
 	w.store.before = nil
-	for _, entries := range []uint64{longParts - 2 + 1, 0} { // the second time, the answer was lost
+	// The first retry commits the two missing parts and the statement. The second, as after a lost response, commits nothing.
+	for _, entries := range []uint64{longParts - 2 + 1, 0} {
 		w.wantEntryCount("the same request", entries, func() { must[api.AdminReply](t)(w.service.Operate(t.Context(), req)) })
 	}
 	if n := w.registersOf(constraint); n != longStores {
@@ -121,7 +123,8 @@ func TestLongListIsInterrupted(t *testing.T) {
 	}
 }
 
-// The state changes after the list's last part is uploaded, but before its statement is applied.
+// The state changes after the list's last part is uploaded, but before its statement is applied. If a listed register has changed, the
+// statement is refused. If the parts were evicted, the node uploads them again.
 func TestLongListIsOvertaken(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -68,7 +68,7 @@ func TestRealTDXQuotesVerifyWithPadding(t *testing.T) {
 	t.Logf("verdicts by status: %v", statuses)
 }
 
-// This test needs no collateral, so it also covers the quotes that have none.
+// Every entry point for quotes strips the padding of real TDX quotes. This needs no collateral, so it also covers quotes without any.
 func TestRealTDXQuotesLoseTheirPadding(t *testing.T) {
 	t.Parallel()
 	entrances := map[string]func(raw []byte) ([]byte, error){

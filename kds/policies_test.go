@@ -357,6 +357,7 @@ func TestUsage(t *testing.T) {
 	if !u.Evidence[1].Would {
 		t.Errorf("second build = %+v, want it to keep access", u.Evidence[1])
 	}
+	// A "question" is a signed read statement.
 	for name, err := range map[string]error{
 		"an unknown signer":    errorOf(ask(mallory, none, nil)),
 		"another epoch":        errorOf(ask(bob, func(s *govern.Statement) { s.Epoch = 2 }, nil)),
@@ -438,6 +439,7 @@ func TestPolicyList(t *testing.T) {
 	one := func(s *govern.Statement) { s.Policy, s.Name = p.ID, p.Name }
 	text, signature := session(bob, one)
 	_, other := session(bob)
+	// A "word" is a signed read statement, either for a team or for one policy.
 	for name, err := range map[string]error{
 		"usage for an unknown signer":      usage(mallory, p.ID),
 		"usage of no policy":               usage(bob, api.ID{}),

@@ -6,6 +6,8 @@ import (
 	"time"
 )
 
+// Polls wait for a common start, so that they can share one quorum read. Starts are at least pollSpacing (150 ms) apart. Each row has the
+// milliseconds since the previous poll, and the expected wait.
 func TestPollsProceedInGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pollPacer

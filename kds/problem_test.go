@@ -17,9 +17,9 @@ func TestNodeThatDoubtsItsClockAnswersBusy(t *testing.T) {
 	for name, c := range map[string]struct {
 		constraint string
 		status     attest.Status
-		days       time.Duration
+		days       time.Duration // the number of days by which the clock advances
 		code       api.Code
-		timed      bool
+		timed      bool // whether a wrong clock could cause the refusal
 	}{
 		"expired collateral": {constraint, attest.StatusUpToDate, 40, api.CodeEvidenceRefused, true},
 		"EXPIRE":             {constraint + " EXPIRE:P1D", attest.StatusUpToDate, 3, api.CodePolicyDenied, true},

@@ -80,6 +80,8 @@ func TestUnknownBuildsCannotFillTheLog(t *testing.T) {
 		machines[i] = w.newPlatform(fmt.Sprint("stranger ", i), attest.StatusUpToDate)
 	}
 	const newcomers = 2 // a hundredth of a machine's quota, and one
+	// Two machines use their full quotas. The third stops at the shared quota's reserve, from which the fourth gets only a newcomer's
+	// allowance.
 	for i, want := range []int{100, 100, 320 - 200 - 320/reserveDivisor + 1, newcomers} {
 		if got := w.exhaustQuota(machines[i]); got != want {
 			t.Errorf("machine %d of the attacker got %d keys, want %d", i, got, want)

@@ -144,13 +144,14 @@ func TestAnEntryFailsForAll(t *testing.T) {
 	})
 }
 
-// The leader changes while an entry is under way. A release is decided again, a few times at most. A step of a register is proposed once.
+// A change of leader leaves the outcome of an entry unknown. The node tries a key release up to maxDecisionAttempts times, but never repeats
+// the swap of a rollback register.
 func TestOnlyReleasesAreRepeated(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelBatches)
 	ev := w.newEvidence(w.newPlatform("machine", attest.StatusUpToDate), appReport())
 	w.mustRelease(ev, newKeyRequest())
-	lose := 0
+	lose := 0 // how many of the next proposals have an unknown outcome
 	w.store.before = func(state.Entry) error {
 		if lose--; lose >= 0 {
 			return ErrOutcomeUnknown

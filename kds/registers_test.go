@@ -252,6 +252,8 @@ func BenchmarkRegisters(b *testing.B) {
 	}
 }
 
+// The first request brings collateral that the cluster lacks. Its step must name the newly replicated version, so that it succeeds with one
+// entry instead of being proposed again.
 func TestStepsNameTheCollateralThatTheyBring(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -268,6 +270,8 @@ func TestStepsNameTheCollateralThatTheyBring(t *testing.T) {
 	}
 }
 
+// CodeBusy promises that a request had no effect. A request swaps the registers a and b when the next batch has space for only one step, and
+// the leader rejects the entry with b. The swap of a must not have been committed in another entry.
 func TestBusyStepsHaveChangedNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -310,6 +314,8 @@ func TestBusyStepsHaveChangedNothing(t *testing.T) {
 	})
 }
 
+// These rollback registers record that an app's data is handed over to a policy, which only the operators may approve. A workload can read
+// them, but not change or remove them.
 func TestWorkloadCannotApproveItsOwnHandover(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -219,7 +219,8 @@ func TestHostCannotReplaySwapOrReadSecrets(t *testing.T) {
 	w.wantSecret(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN = 4 })), "db", 2, "two")
 }
 
-// The host keeps a node behind. That node learns of the newer version when it applies the record of the read.
+// The host keeps a node behind while a secret is changed, deleted and created again. The node catches up before it answers, so it never
+// returns an outdated value or an outdated "no such secret".
 func TestANodeThatIsBehindGivesNoOldSecret(t *testing.T) {
 	w := newSecretWorld(t)
 	ev := w.evidenceOfBuild(1)
@@ -253,6 +254,7 @@ func TestSecretsOutliveRotationAndRetirement(t *testing.T) {
 	w.wantSecret(w.evidenceOfBuild(1), "db", 1, "password")
 }
 
+// After a recovery with lost entries, no secret of a policy can be read until its approvers confirm it. Writes still work.
 func TestSecretsWaitAfterARecoveryWithLoss(t *testing.T) {
 	w := newSecretWorld(t)
 	w.putSecret("db", []byte("password"))
@@ -279,6 +281,7 @@ func TestSecretsWaitAfterARecoveryWithLoss(t *testing.T) {
 	w.wantReadRefused(w.evidenceOfBuild(1), "unknown", api.CodeNoSecret)
 }
 
+// A team's quota counts each secret's value, name and a fixed overhead. A deleted secret keeps its row, which still counts.
 func TestQuotaForSecrets(t *testing.T) {
 	w := newSecretWorld(t)
 	w.mustOperate(&api.TeamRights{Name: "acme", SecretQuota: api.MaxSecret + 300})
@@ -286,7 +289,7 @@ func TestQuotaForSecrets(t *testing.T) {
 	wantErrorText(t, "64 KiB and one byte", w.sendSecret(st, long, writer), "65537 bytes, the limit is 65536")
 	w.putSecret("large", make([]byte, api.MaxSecret))
 	wantErrorText(t, "above the quota", w.tryPut("small", []byte("x")), "team acme uses 65729 of its 65836 bytes")
-	w.mustOperate(&api.TeamRights{Name: "acme"})
+	w.mustOperate(&api.TeamRights{Name: "acme"})      // lowers the quota to zero
 	w.putSecret("large", make([]byte, api.MaxSecret)) // a value can still change
 	w.putSecret("large", nil)
 	if use := must[api.TeamUse](t)(w.service.Team(t.Context(), "acme")); use.Used != 165 {
@@ -323,7 +326,8 @@ func TestPermissionToListSecrets(t *testing.T) {
 	wantErrorText(t, "a signature for another team", err, "it is about bank")
 }
 
-// Apps with EGo's own helpers have evidence that is bound to a key.
+// Apps that use EGo's own helpers have evidence that is bound to a key instead of the channel. They can read and list secrets only if the
+// policy has 'freshness: key'.
 func TestKeyBoundEvidenceListsSecretsOnlyIfAllowed(t *testing.T) {
 	w := newSecretWorld(t)
 	w.putSecret("db", []byte("password"))

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Policy, epoch or collateral change between decision and record: Apply rejects
-// the record on every node, and there is no key.
+// Newer collateral is committed between each decision and its record, so Apply rejects every record. The node gives up after
+// maxDecisionAttempts, and releases no key.
 func TestRejectedRecordGivesNoKey(t *testing.T) {
 	t.Parallel()
 	runWithAndWithoutBatches(t, rejectedRecordGivesNoKey)
@@ -80,7 +80,8 @@ func releaseDecidesAgain(t *testing.T, level uint64) {
 	}
 }
 
-// A host keeps the collateral from before a TCB recovery and replays it.
+// The host of an unpatched machine replays collateral from before a TCB recovery. The node uses the newer replicated collateral, and denies
+// the key.
 func TestStaleCollateralReplay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -150,7 +151,7 @@ func TestClockSetBack(t *testing.T) {
 	old := w.newEvidence(p, appReport())
 	w.clock = w.clock.AddDate(0, 0, 20)
 	tdxQuote := tdx.Body{ReportData: binding}
-	binary.LittleEndian.PutUint64(tdxQuote.TDAttributes[:], 1<<28)
+	binary.LittleEndian.PutUint64(tdxQuote.TDAttributes[:], 1<<28) // SEPT_VE_DISABLE
 	for i := range tdxQuote.MRTD {
 		tdxQuote.MRTD[i] = 0xd0
 	}

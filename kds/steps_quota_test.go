@@ -21,6 +21,7 @@ func TestOneMachineCannotExhaustRegisters(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
 	attacker := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	begun, requests, taken := time.Now(), 0, 0
+	// The attacker fills one invented constraint after another, until a new one gets no register.
 	for binding, got := 1, 1; got > 0; binding++ {
 		text := fmt.Sprintf("%s C:%064x SEC:INSECURE", code, binding)
 		got = 0
@@ -109,7 +110,8 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	}
 }
 
-// A client sends the steps of all its stores together, and repeats a request that gets "quota". So one new store must not fail the request.
+// A client sends the steps of all its stores in one request, and repeats all of it after CodeQuota. A new register above the quota must
+// therefore fail alone, with RegisterFull, while the other steps take effect.
 func TestANewRegisterAboveTheQuotaStopsNoOtherStep(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
@@ -172,7 +174,7 @@ func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 	}
 }
 
-// This is TestRefusedStepsHaveAQuota with one more request at the start.
+// As in TestRefusedStepsHaveAQuota, conflicting swaps must not flood the log. Here the attacker creates the register first.
 func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	attacker, text := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug)), code+" SEC:INSECURE"
@@ -201,6 +203,8 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	}
 }
 
+// Each machine has a rate limit for register steps under constraints. The test leaves space for one request of 100 steps. A second is refused,
+// but succeeds from another machine, or a second later.
 func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	on := w.newPlatform("fast", attest.StatusUpToDate)
@@ -219,6 +223,8 @@ func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 	w.stepOutcomes(ev, steps...)
 }
 
+// A constraint's first register costs bindingCost steps of the machine's daily quota. With the default quotas, a machine can therefore invent
+// only 260 constraints a day.
 func TestOneMachineMakesFewBindings(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
 	attacker, made := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport()), 0

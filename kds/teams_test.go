@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// A team's policy limit, policy count and members are shown only to clients of API revision 17 or later.
 func TestTeamCanBeReadBack(t *testing.T) {
 	t.Parallel()
 	w, _ := newPolicyWorld(t, ordersDocument(3))

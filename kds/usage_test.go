@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// A new document can judge these VMs differently, although their records name the same code.
+// Azure VMs with the same code can differ in claims that a policy may require. The preview of a change must list them separately.
 func TestUsageTellsAzureVMsApart(t *testing.T) {
 	t.Parallel()
 	kinds := make(map[evidenceKind]bool)

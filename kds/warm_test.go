@@ -81,6 +81,7 @@ func TestCachedEvidenceIsRecheckedForEachRelease(t *testing.T) {
 	}
 }
 
+// A build whose evidence is cached gets no more keys once the approvers have revoked it.
 func TestWarmChannelAfterAStatement(t *testing.T) {
 	t.Parallel()
 	w, p := newPolicyWorld(t, ordersDocument(3))

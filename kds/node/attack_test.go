@@ -223,6 +223,8 @@ func TestRolledBackDiskDoesNotAffectARestart(t *testing.T) {
 	}
 }
 
+// A node bootstraps a cluster only with valid signatures from enough operators, and with a node policy that allows its own build and no debug
+// enclaves.
 func TestGenesisNeedsTheOperators(t *testing.T) {
 	t.Parallel()
 	unauthorized := ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
@@ -338,6 +340,7 @@ func TestConfigDenies(t *testing.T) {
 	}
 }
 
+// An approvals file is left from an earlier attempt. The node ignores it, and bootstraps once the operator has signed its new statement.
 func TestApprovalsByFile(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

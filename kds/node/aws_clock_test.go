@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// A rebooted node has the right time, and the others do not.
+// The clocks of all nodes fall several minutes behind AWS's. One node reboots with the correct time, so its attestation document seems to come
+// from the future. It must still rejoin.
 func TestRebootedNodeJoinsNodesWhoseClocksAreBehindAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -50,7 +51,8 @@ func TestRebootedNodeJoinsNodesWhoseClocksAreBehindAWS(t *testing.T) {
 	}
 }
 
-// An idle node notices drift, and also that somebody has set its clock again. A client sees the corrected clock.
+// A node without traffic periodically corrects its time by AWS's: first after its clock jumps three minutes ahead, and again after the clock
+// is set back. Clients see the corrected time.
 func TestIdleNodeFollowsAWSTime(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -110,6 +110,7 @@ func (s *site) keyOnAWS(endpoints ...string) ([]byte, error) {
 	return k.Reveal(), nil
 }
 
+// wantKeyOnAWS returns the key of an app on AWS. Unless want is nil, the key must equal it.
 func (s *site) wantKeyOnAWS(want []byte, endpoints ...string) []byte {
 	s.t.Helper()
 	got, err := s.keyOnAWS(endpoints...)
@@ -119,6 +120,7 @@ func (s *site) wantKeyOnAWS(want []byte, endpoints ...string) []byte {
 	return got
 }
 
+// Nodes on TDX, NitroTPM and SEV-SNP form one cluster. Apps on every platform share a policy, and get the same key from each node.
 func TestMixedClusterWithAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -202,6 +204,8 @@ func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 	})
 }
 
+// The genesis statement can allow AWS for apps although no node runs there. The operators' verification fails if the host hides that setting
+// from them.
 func TestBootstrapAllowsAWSForAppsOnly(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -345,6 +349,8 @@ func (a *awsSite) slowRecovery(l *recoverySite, r *Recovery) *Recovery {
 	return r
 }
 
+// A rehearsal and a recovery on AWS succeed even if the operators take a day for each answer, by which time the attestation documents have
+// expired. The recovery runs once from shares, and once from a survivor.
 func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -379,7 +385,8 @@ func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
 	}
 }
 
-// The refusal comes before the new epoch has begun, so the operators can try again elsewhere.
+// A cluster that does not allow AWS cannot be recovered on an AWS instance, even with a signed node policy that allows the build. The refusal
+// comes before the new epoch has begun, so the operators can try again elsewhere.
 func TestRecoveryDoesNotSwitchAWSOn(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -498,6 +505,8 @@ func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 			t.Error("the limits for AWS instances exceed those for unauthenticated clients")
 		}
 		rooms.aws.Conns, rooms.enclaves.Conns = 2, 2
+		// visit connects an app and requests a key. The function that it returns requests another, and returns how many connections the app
+		// has opened in total.
 		visit := func(machine string, image sim.Image) func() int32 {
 			var dials atomic.Int32
 			dial := dialFunc(&ratls.Dialer{Net: func(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/tiles"
 )
 
+// After a burst of 20,000 key releases, the nodes must still have every leaf that the publisher of the transparency log needs.
 func TestABurstOfReleasesCanBePublished(t *testing.T) {
 	testtier.Long(t)
 	inFakeTime(t, func(t *testing.T) {

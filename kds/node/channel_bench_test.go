@@ -22,11 +22,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// BenchmarkNewChannel is a storm of new processes, each of which opens a channel to the leader of three nodes. It compares the processor
-// time of both sides with that of the bare cryptography, in turns.
+// BenchmarkNewChannel simulates many new processes that open a channel to the leader of three nodes at once. It measures the processor time of
+// both sides, alternating with the bare cryptography for comparison.
 func BenchmarkNewChannel(b *testing.B) {
 	const clients = 240 // a node lets 256 handshakes of one address wait
-	const turns = 6     // of each scene in a round; they are short, because the machine's speed changes within seconds
+	const turns = 6     // runs of each scenario in a round; they are short, because the machine's speed changes within seconds
 	s := newSite(b)
 	s.startNodes("a", "b", "c")
 	address, verify, app := s.awaitLeader().APIAddr(), s.newPeerVerifier(), s.attestWithoutDownload(s.launchEnclave("machine-app", appImage))

@@ -139,6 +139,7 @@ func TestStoreErrorsKeepTheirMeaning(t *testing.T) {
 	}
 }
 
+// A leader that has lost both followers refuses a key request, and the client's error has CodeNoQuorum.
 func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -223,8 +224,8 @@ func TestNotReadyBeforePromotion(t *testing.T) {
 	}
 }
 
-// A clone of a running node: the newest supersedes, the alarm is raised, and
-// the older boot stops by itself.
+// The host starts a second boot in a running follower's slot. The new boot replaces the old one, the leader raises the clone alarm, and the
+// old boot exits.
 func TestCloneAlarm(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -257,7 +258,8 @@ func TestCloneAlarm(t *testing.T) {
 	})
 }
 
-// A claim on the leader's own slot is served by the next leader.
+// The host starts a second boot in the leader's own slot. The leader raises the clone alarm, and the next leader admits the new boot in its
+// place.
 func TestCloneOfTheLeader(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

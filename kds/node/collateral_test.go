@@ -363,7 +363,7 @@ func TestNodeUsesItsBundleDuringTheGracePeriod(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			_, err := s.newAppClient(a.APIAddr()).Cluster(ctx)
 			cancel()
-			if (err == nil) != (day < 44) {
+			if (err == nil) != (day < 44) { // the bundle's 30 days, and 14 days of grace
 				t.Errorf("day %d: %v, want success only before day 44", day, err)
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// When its disk is full, a node refuses routine entries, but still accepts signed statements and the parts of their lists.
 func TestFullDiskAcceptsSignedStatements(t *testing.T) {
 	t.Parallel()
 	d := &dataDisk{leaves: new(disk.Leaves), reserve: new(disk.Reserve)}

@@ -71,7 +71,7 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 		var all atomic.Bool
 		app, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(), Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
-				if addr != behind.APIAddr() && !all.Load() { // a client begins at a random node
+				if addr != behind.APIAddr() && !all.Load() { // forces the client to begin at node c
 					return nil, errors.New("not yet")
 				}
 				return s.dialNode(ctx, kind, addr)

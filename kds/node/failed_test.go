@@ -123,7 +123,7 @@ func TestFullDisksStopServiceButKeepTheRoots(t *testing.T) {
 		d.Store(true)
 	}
 	for _, n := range s.nodes[:2] {
-		// Any term or entry makes it write; a leader cut off from the rest campaigns.
+		// A store notices the full disk only when it writes an entry or a new term, so keep proposing until it fails.
 		for n.replica.store.Load().Err() == nil {
 			s.nodes[0].replica.store.Load().Propose(t.Context(), []byte{0xff})
 			s.nodes[2].replica.store.Load().Propose(t.Context(), []byte{0xff})

@@ -56,7 +56,7 @@ func TestApprovalsArriveOneByOne(t *testing.T) {
 		}
 		for _, step := range []struct {
 			content any
-			says    string
+			says    string // must appear in the node's reason for waiting
 		}{
 			{"soon", ApprovalsFile},
 			{by(unauthorized, message), "0 of 2"},

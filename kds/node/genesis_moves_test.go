@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The join key of a genesis is in force from the start. A host can neither exchange it, nor drop it or its signatures.
+// A join key in the genesis statement is valid from the start. If the host changes or removes it, the operator's verification fails.
 func TestGenesisWithAJoinKey(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -37,6 +37,7 @@ func TestGenesisWithAJoinKey(t *testing.T) {
 			t.Errorf("the host's %+v: %v, want ErrStatement", moves, err)
 		}
 	}
+	// The operator signs the genesis and the join key separately, and the node requires both signatures.
 	signed, err := Sign(&got, v, time.Now(), s.operator)
 	if err != nil || len(signed) != 2 {
 		t.Fatalf("%d signatures, %v, want 2", len(signed), err)
@@ -46,6 +47,7 @@ func TestGenesisWithAJoinKey(t *testing.T) {
 			t.Errorf("one of two signatures: %v, want ErrApproval", err)
 		}
 	}
+	// Invalid settings: an empty one, a key without moves, and an operator's key as the join key.
 	for _, moves := range []api.MovesAllowance{{}, {Key: api.ID{7}}, {Key: api.ID(s.operator.Public().(ed25519.PublicKey)), Allow: 1}} {
 		g := *cfg.Genesis
 		g.Moves = &moves

@@ -60,7 +60,8 @@ func TestHostCannotObtainRecoveryShares(t *testing.T) {
 	}
 }
 
-// An approval without shares, signed for the same enclave, does not approve recipients.
+// The host configures a recipient of recovery shares, and presents the operator's signature of the same genesis without recipients. The node
+// must refuse it, and write no shares.
 func TestApprovalNamesRecipients(t *testing.T) {
 	s := newSite(t)
 	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
@@ -81,6 +82,8 @@ func TestApprovalNamesRecipients(t *testing.T) {
 	}
 }
 
+// Each operator needs a distinct recipient for their encrypted share. The manifest sorts the operators' keys, and the recipients must follow
+// that order.
 func TestRecipientsOfOperators(t *testing.T) {
 	one, two := newAgeRecipient(t), newAgeRecipient(t)
 	files := func([]ShareFile) error { return nil }

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// The disk that stores the transparency log's leaves hangs. Restoring a snapshot must not wait for it indefinitely.
 func TestHangingLeavesDoNotBlockASnapshot(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -48,6 +49,7 @@ func TestHangingLeavesDoNotBlockASnapshot(t *testing.T) {
 	_ = leaves.Flush() // waits for a write in the background
 }
 
+// A background write never finishes. A stopping node waits for it only until maxBackgroundWait.
 func TestHangingDiskDoesNotBlockAStop(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -190,6 +190,7 @@ func (s *site) runNode(n *Node) *runningNode {
 	return r
 }
 
+// awaitReady waits until the node is ready, and adds it to s.nodes, so that later nodes join through it.
 func (s *site) awaitReady(r *runningNode) {
 	s.t.Helper()
 	select {
@@ -204,7 +205,8 @@ func (s *site) awaitReady(r *runningNode) {
 	s.mu.Unlock()
 }
 
-// startNodes starts a node in each slot, and waits until it is ready. The first node of a site bootstraps the cluster.
+// startNodes starts a node in each slot, and waits until it is ready. The first node of a site bootstraps the cluster. The result lists all
+// nodes of the site, including those that were started earlier.
 func (s *site) startNodes(slots ...string) []*runningNode {
 	s.t.Helper()
 	for i, slot := range slots {

@@ -25,7 +25,8 @@ type keptWrite struct {
 	messages [][]byte
 }
 
-// keptMessage is the write that names the revision. Before it come a probe, the attempt that learns the revision, and another probe.
+// keptMessage is the index of the network write that carries the effective hold request. The client first sends a probe, an attempt from which
+// it learns the current revision, and another probe.
 const keptMessage = 3
 
 func (c *keptWrite) Write(b []byte) (int, error) {
@@ -39,7 +40,8 @@ func (c *keptWrite) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// A hold request that one node's host delivers late does not undo a newer one.
+// A store changes its hold from key version 1 to 2, and back to 1. One node's host delays the request for version 2, and delivers it last. The
+// hold must stay at 1, or approvers could retire a version that the store needs.
 func TestDelayedHoldDoesNotUndoANewerOne(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -70,7 +72,7 @@ func TestDelayedHoldDoesNotUndoANewerOne(t *testing.T) {
 		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), NoMembers: true, Root: s.world.Root(),
 			Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
-				if addr != nodes[2].APIAddr() && toC == nil { // a client begins at a random node
+				if addr != nodes[2].APIAddr() && toC == nil { // forces the client to begin at node c
 					return nil, errors.New("not yet")
 				}
 				conn, err := s.dialNode(ctx, kind, addr)

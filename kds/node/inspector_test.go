@@ -25,6 +25,8 @@ func (l *recoverySite) restartOnItsDisk(old *runningNode) *runningNode {
 	return n
 }
 
+// Each restart leaves an archive on the node's disk. Pruning keeps three, deletes an outdated uploaded copy too, and leaves enough for a
+// recovery.
 func TestPruningAfterSeventyRestarts(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -73,7 +75,7 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 	})
 }
 
-// checkRecoveryFiles compares the listing with the disk, and wants a file whose path contains a text.
+// checkRecoveryFiles checks that each listed recovery file has the listed hash, and that at least one path contains want.
 func checkRecoveryFiles(t *testing.T, n *Node, want string) {
 	t.Helper()
 	found := false

@@ -162,6 +162,7 @@ func TestSlotsAreBounded(t *testing.T) {
 	})
 }
 
+// A join message that decodes has exactly one encoding, and a refusal never decodes as a grant.
 func FuzzJoinMessages(f *testing.F) {
 	seed := func(v any) {
 		b, err := api.MarshalCanonical(v)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A node starts again after the only node in its join list has gone.
+// A node remembers its peers on disk, so it can rejoin after the only node in its configured join list has gone.
 func TestJoinByKnownPeers(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

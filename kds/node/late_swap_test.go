@@ -32,7 +32,9 @@ func (c *keptRequest) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// A swap that was answered with a conflict has not happened and never will, also if the client has asked two nodes.
+// A conflict promises that a swap will never take effect. Here node c's host delays a swap to version 3, and the client repeats it at another
+// node while the register is still at 1. The host delivers it once the register is at 2. If it takes effect then, the client must not have
+// reported a conflict.
 func TestASwapThatGotAConflictNeverHappens(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -41,7 +43,7 @@ func TestASwapThatGotAConflictNeverHappens(t *testing.T) {
 		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), NoMembers: true, Root: s.world.Root(),
 			Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
-				if addr != nodes[2].APIAddr() && toC == nil { // a client begins at a random node
+				if addr != nodes[2].APIAddr() && toC == nil { // forces the client to begin at node c
 					return nil, errors.New("not yet")
 				}
 				conn, err := s.dialNode(ctx, kind, addr)

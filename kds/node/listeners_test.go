@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// If the second voter of a cluster exits, the first has no quorum to admit it again.
+// A new voter finds its API port still in use, and must wait for it. If it exited, the only other voter would have no quorum to admit it
+// again.
 func TestNewVoterWaitsForItsAPIPort(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

@@ -69,7 +69,7 @@ func (s *site) expectRetryRefusal(words string, cfg Config) *Node {
 	return n
 }
 
-// movesLeftOf is the metric of a node, or -1 without it.
+// movesLeftOf returns a node's gauge claviger_node_moves_left, or -1 if the node does not export it.
 func movesLeftOf(t *testing.T, n *runningNode) float64 {
 	families, err := n.registry.Gather()
 	if err != nil {
@@ -83,6 +83,8 @@ func movesLeftOf(t *testing.T, n *runningNode) float64 {
 	return -1
 }
 
+// A join key lets a slot be rescheduled to another machine without the operators. That needs the current key, an allowed build, and an
+// existing slot whose node no longer answers. Each rescheduling uses up one of the key's moves.
 func TestJoinKeyMovesASilentNode(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -118,7 +120,7 @@ func TestJoinKeyMovesASilentNode(t *testing.T) {
 		if with, without := movesLeftOf(t, moved), movesLeftOf(t, s.nodes[0]); with != 1 || without != -1 {
 			t.Errorf("the metric is %v with a join key, and %v without, want 1 and -1 (absent)", with, without)
 		}
-		s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.MovesAllowance{})
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.MovesAllowance{}) // withdraws the join key
 		waitUntil(t, "the metric shows the withdrawal", func() bool { return movesLeftOf(t, moved) == 0 })
 		s.expectRetryRefusal("no join key is in force", s.joinKeyConfig(s.crashFollower().slot, "cloud-2", testJoinKey))
 	})
@@ -172,6 +174,7 @@ func TestWaitingBootsAreBoundedAndForgotten(t *testing.T) {
 	t.Parallel()
 	var w waitingBoots
 	now := time.Unix(1000, 0)
+	// Each machine sends two boots, and the newer one has the odd server id.
 	for i := range byte(3 * maxQueue) {
 		w.recordRequest(api.WaitingNode{Slot: "a", ServerID: api.ID{i}, PlatformID: api.ID{i / 2}}, now)
 	}
@@ -183,6 +186,7 @@ func TestWaitingBootsAreBoundedAndForgotten(t *testing.T) {
 	}
 }
 
+// Two machines with the join key claim a crashed node's slot at once. One is admitted, the other keeps waiting, and only one move is used.
 func TestTwoMoversClaimOneSlot(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -239,6 +243,8 @@ func TestOneMoveAtATime(t *testing.T) {
 	})
 }
 
+// The leader's address check rejects every address here. A node that is rescheduled with the join key is therefore refused with a new API
+// address, but admitted with the slot's previous one.
 func TestJoinKeyChangesAnAddressOnlyIfTheLeaderAllowsIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

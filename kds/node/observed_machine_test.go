@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// A new boot replays old log entries while it catches up. It logs only the events that follow its own admission.
 func TestReplayedEntriesRaiseNoAlarm(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder

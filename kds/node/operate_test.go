@@ -82,7 +82,7 @@ type load struct {
 	firstFailure   atomic.Pointer[error]
 }
 
-// newLoad has several apps ask; each request may take as long as an app would wait.
+// newLoad starts apps that request keys continuously. wait is the timeout of each request.
 func newLoad(t *testing.T, s *site, clients int, wait time.Duration) *load {
 	t.Helper()
 	return newLoadOf(t, s, appImage.Constraint(), clients, wait)

@@ -149,7 +149,7 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newRecoverySite(t)
-		l.tune = func(n *Node) { l.net.attachNode(n); n.tune.reconcileEvery = time.Hour } // the test looks, not the leader
+		l.tune = func(n *Node) { l.net.attachNode(n); n.tune.reconcileEvery = time.Hour } // the test makes the shares itself
 		l.bootstrapCluster("a")
 		n := l.nodes[0]
 		submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) {

@@ -27,6 +27,7 @@ func (s *site) requestAdmission(n *Node, at *runningNode) (err error) {
 	return err
 }
 
+// newIdleNode creates a node without running it, so that the test can drive its admission.
 func (s *site) newIdleNode(slot string, cfg Config) *Node {
 	s.t.Helper()
 	cfg.Slot = slot
@@ -299,8 +300,8 @@ func TestRemovalDoesNotWaitForAnExpulsion(t *testing.T) {
 	})
 }
 
-// Two machines that take a slot from each other in turn are slowed down, and
-// each take-over raises the alarm; nobody is locked out.
+// A host starts four boots of one slot in quick succession. Each raises the clone alarm. The third and fourth must wait for the rate limit,
+// but are admitted eventually.
 func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -337,6 +338,7 @@ func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
 // at a time, and not before.
 func TestLevelRisesWithTheLastMember(t *testing.T) {
 	t.Parallel()
+	// with returns a cluster at the given level, whose members' builds support the levels that follow.
 	with := func(level uint64, members ...uint64) state.View {
 		v := state.View{Level: level}
 		for _, m := range members {
@@ -348,7 +350,7 @@ func TestLevelRisesWithTheLastMember(t *testing.T) {
 	ended.Ended = true
 	for name, c := range map[string]struct {
 		view        state.View
-		known, want uint64
+		known, want uint64 // this build's highest level, and the level to propose (0 for none)
 	}{
 		"one old build":           {with(2, 3, 3, 2), 3, 0},
 		"all are new":             {with(2, 3, 3, 3), 3, 3},
@@ -449,7 +451,7 @@ func TestSupersededSignedNodePolicyIsDropped(t *testing.T) {
 		t.Fatal("the node did not adopt the presented policy")
 	}
 
-	s.mustOperate(admin, &api.Ticket{Slot: "x", ServerID: api.ID{1}, PlatformID: api.ID{2}}) // comes first
+	s.mustOperate(admin, &api.Ticket{Slot: "x", ServerID: api.ID{1}, PlatformID: api.ID{2}}) // takes the policy's sequence number
 	if got := a.gate.policies.current(m.manifest); got.Version != 1 || len(got.Constraints) != 1 {
 		t.Errorf("after the log overtook the policy: version %d, %q, want the manifest's", got.Version, got.Constraints)
 	}

@@ -47,6 +47,7 @@ func TestQuoteQueueRespectsPrioritiesAndDeadlines(t *testing.T) {
 		q := newQuoteQueue(tee, prometheus.NewRegistry())
 		start := time.Now()
 		var wg sync.WaitGroup
+		// ask requests a quote with the timeout limit. The call must return want at the time takes, counted from the start of the test.
 		ask := func(r quotePriority, name byte, limit, takes time.Duration, want error) {
 			wg.Go(func() {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)

@@ -165,8 +165,8 @@ func TestFollowerWithAWrongClockAnswersBusy(t *testing.T) {
 func TestDenialForExpiryNeedsAMajorityOfClocks(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		days map[string]int
-		want map[string]api.Code
+		days map[string]int      // how far each node's clock is ahead; a is the leader
+		want map[string]api.Code // each node's answer; empty means that it releases the key
 	}{
 		"a follower is ahead":  {map[string]int{"c": 3}, map[string]api.Code{"a": "", "b": "", "c": api.CodeBusy}},
 		"the leader is ahead":  {map[string]int{"a": 3}, map[string]api.Code{"a": api.CodeBusy, "b": "", "c": ""}},
@@ -225,7 +225,8 @@ func (a heldArchive) Sync() error {
 	return a.Archive.Sync()
 }
 
-// A slot has two servers while its newer boot catches up, and its host decides how long that takes. Their clocks count as one.
+// A slot has two servers while its newer boot catches up, and its host decides how long that takes. Their clocks must count as one. Otherwise
+// that host could make the honest nodes distrust their own clocks, and withhold their refusals.
 func TestClocksOfOneSlotCountOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -298,7 +299,8 @@ func TestAWrongClockEndsNoJoiner(t *testing.T) {
 	}
 }
 
-// A node whose clock is weeks ahead refuses new channels. If it wins an election over its old ones, it hands over, and the others serve.
+// A node whose clock is weeks ahead refuses new channels, but can still become leader over its existing ones. It must then hand over
+// leadership, so that the other nodes keep releasing keys.
 func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

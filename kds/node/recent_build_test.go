@@ -6,6 +6,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// failsOnlyOnCode is true if a denial's only cause is that the build is not listed. Any other cause, such as the SVN or the machine's
+// configuration, makes it false.
 func TestOnlyAnUnlistedBuildFailsOnCode(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

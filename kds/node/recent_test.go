@@ -54,6 +54,7 @@ func TestRecentIsBounded(t *testing.T) {
 	}
 }
 
+// On a simulated node, /recent explains a key release, a denial by a constraint, and a handshake with relayed evidence.
 func TestRecentOfANode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

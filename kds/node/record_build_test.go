@@ -51,6 +51,7 @@ func TestRecordIdentifiesTheBuildOnEveryPlatform(t *testing.T) {
 	})
 }
 
+// checkBuildMatches checks that a record's build has each hash in the image's constraint. Values under 64 characters are not hashes.
 func checkBuildMatches(t *testing.T, build api.Build, image sim.Image) {
 	t.Helper()
 	for token := range strings.FieldsSeq(image.Constraint()) {

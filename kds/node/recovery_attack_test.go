@@ -90,11 +90,12 @@ func TestRecoveryRefuses(t *testing.T) {
 		type attack struct {
 			change func(*Recovery)
 			want   error
-			say    string
+			say    string // must appear in the error
 		}
 		oldOnly := func(r *Recovery) { r.Archives = []string{c.old} }
 		late := filepath.Join(t.TempDir(), "late.json")
 		unauthorized := ed25519.NewKeyFromSeed(make([]byte, 32))
+		// ErrBelow means that the chosen archive lacks entries that a receipt or a final checkpoint proves.
 		for name, a := range map[string]attack{
 			"an archive below a receipt": {func(r *Recovery) {
 				oldOnly(r)
@@ -304,6 +305,8 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 
 		var report *RecoveryReport
 		r := c.recoveryFromDisks(c.dead)
+		// The host offers six archives: a truncated one, a second copy of it, one of another cluster, one under another server's name, a
+		// directory that is not named after a server, and a missing directory.
 		r.Archives = []string{torn, twin, archiveDir(other.dead[0]), renamed, t.TempDir(), filepath.Join(t.TempDir(), strings.Repeat("ab", 32))}
 		r.Approve = func(_ context.Context, got *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 			report = got
@@ -331,7 +334,7 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 	})
 }
 
-// cutTail tears the last file of a file archive.
+// cutTail removes the given number of bytes from the end of an archive's last file.
 func cutTail(t *testing.T, dir string, bytes int64) {
 	t.Helper()
 	n := 0

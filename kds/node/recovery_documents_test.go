@@ -37,6 +37,7 @@ func TestShareRequestsNeedRecentCollateral(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// judge verifies the request with the host's collateral or, if own is set, with collateral that the operator fetches now.
 	judge := func(own bool) error {
 		j := Judge{Verifier: v, Now: l.now()}
 		if own {

@@ -56,7 +56,7 @@ func TestRewrittenApprovalsFileIsReadAgain(t *testing.T) {
 	})
 }
 
-// Operators learn that the node cannot read their file, each time that they bring it. The node then takes a good file.
+// The node reports a malformed file of shares each time that the operators write it, and still accepts a valid file afterwards.
 func TestAMalformedRecoveryFileIsReported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -141,6 +141,7 @@ func FuzzRecoveryFiles(f *testing.F) {
 	})
 }
 
+// The first approvals file has terms, but is refused for an unknown field. The second has no terms, and must not inherit them from the first.
 func TestAMalformedRecoveryFileLeavesNoFields(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

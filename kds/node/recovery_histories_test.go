@@ -225,6 +225,7 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 				t.Errorf("the old copy in the report: %+v, want it to lack the last release, and to name the unusable archives as a loss", a)
 			}
 			s := c.statementForNewest(report)
+			// The first statement accepts no loss, and must be refused. The second accepts the lost entries.
 			switch calls++; {
 			case calls == 1:
 			case calls == 2 && errors.Is(refused, ErrRecovery) && strings.Contains(refused.Error(), "the build that wrote it"):

@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// withTerms lets the operators sign terms together with the statement. It counts their rounds.
+// withTerms makes the operators sign recovery terms together with the statement. The terms set the new epoch's join key, and assign slots to
+// machines. The result counts how often the operators have signed.
 func (l *recoverySite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...api.SlotMachine) (rounds *int) {
 	approve, rounds := r.Approve, new(int)
 	r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
@@ -42,7 +43,8 @@ func (l *recoverySite) withTerms(r *Recovery, moves api.MovesAllowance, machines
 	return rounds
 }
 
-// All three nodes stop, and all come back on other machines: one recovers, one has the join key, and one is named.
+// All three nodes crash, and return on other machines after a single round of signatures. Node a runs the recovery, b joins with the join key
+// in the recovery's terms, and c joins because the terms name its machine.
 func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -67,7 +69,8 @@ func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 	})
 }
 
-// The host shows the archives of a day on which the key was in force. The report shows the key, and the new epoch does not have it.
+// The archives contain a valid join key. The report shows it to the operators, but the new epoch does not inherit it, so a node that presents
+// it is refused.
 func TestRecoveryDoesNotRestoreAJoinKey(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -93,6 +96,8 @@ func TestRecoveryDoesNotRestoreAJoinKey(t *testing.T) {
 	})
 }
 
+// The recovery's terms assign a machine to a slot that does not exist. The recovery must refuse them before it stops the survivor, because a
+// stop cannot be undone.
 func TestBadTermsStopNoSurvivor(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -107,7 +112,8 @@ func TestBadTermsStopNoSurvivor(t *testing.T) {
 	})
 }
 
-// The archive of an earlier boot opens only after the survivor has stopped, so the operators could not name that boot.
+// The archive of a replaced boot becomes readable only after the survivor has stopped, so the operators could not declare that boot's fate.
+// The recovery must still succeed with their first statement.
 func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -123,8 +129,8 @@ func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 	})
 }
 
-// The operators take a slot away from a machine. The host brings their statement without these terms, or with other terms that they
-// have signed for the same enclave. The machine would get the roots of the new epoch.
+// The operators sign terms that take a slot away from a machine. The host delivers their statement without these terms, or with other terms
+// that they have signed for the same enclave. The recovery must refuse both, or that machine would get the new epoch's roots.
 func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -164,7 +170,7 @@ func TestReplacedBootsAreNoMajority(t *testing.T) {
 		l := newSurvivorSite(t)
 		l.tune = func(n *Node) {
 			l.net.attachNode(n)
-			n.tune.supersedeGrace = time.Hour // they do not ask whether they are out
+			n.tune.supersedeGrace = time.Hour // keeps replaced boots from learning of their removal and exiting
 		}
 		replaced := slices.Clone(l.bootstrapCluster("a", "b", "c")[:2])
 		for _, old := range replaced {
@@ -173,7 +179,7 @@ func TestReplacedBootsAreNoMajority(t *testing.T) {
 			l.nodes = slices.DeleteFunc(l.nodes, func(n *runningNode) bool { return n == old })
 			l.awaitReady(l.runNewNode(l.nodeConfig(old.slot, l.launchEnclave("machine-"+old.slot, nodeImage))))
 		}
-		l.crashAllExcept()
+		l.crashAllExcept()      // crashes the current members; the two replaced boots keep running
 		time.Sleep(time.Minute) // many elections
 		for _, old := range replaced {
 			store := old.replica.store.Load()

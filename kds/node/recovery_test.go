@@ -117,6 +117,7 @@ func (l *recoverySite) restartsInTheNewEpoch(t *testing.T) {
 	}
 }
 
+// sameCollateral checks that the recovered state has each of the old state's collateral sets for this FMSPC, or a newer one.
 func sameCollateral(t *testing.T, fmspc [6]byte, old, now *state.Machine) {
 	t.Helper()
 	n := 0
@@ -150,8 +151,8 @@ func (l *recoverySite) endpointsBut(out *runningNode) (list []string) {
 	return list
 }
 
-// forkLeader cuts the leader off while it goes on writing, and returns it once
-// the others have another.
+// forkLeader partitions the leader, and makes it append an entry that it cannot commit. It returns that node once the others have elected a
+// new leader.
 func (l *recoverySite) forkLeader() *runningNode {
 	l.t.Helper()
 	leader := l.awaitLeader()
@@ -272,8 +273,8 @@ func (l *recoverySite) awaitFinals() (files []string) {
 	return files
 }
 
-// All machines are gone: another one takes a dead slot, because the operators
-// have signed for that very boot. A machine that has a slot takes no second one.
+// A new machine can recover the cluster in a crashed node's slot, because the operators sign for that specific boot. A machine that already
+// has another slot is refused.
 func TestRecoveryOnAnotherMachine(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -343,7 +344,7 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 		if v := first.replica.machine.View(); v.NodePolicy != 2 || v.Epoch != 2 || len(v.NodePolicyText) != 1 || v.NodePolicyText[0] != newer.Constraint() {
 			t.Errorf("node policy version %d: %q, want version 2 with only the newer build", v.NodePolicy, v.NodePolicyText)
 		}
-		// A joiner pins the manifest alone; the new epoch still shows what the operators signed in the old one.
+		// The manifest names only the old build. A joiner of the newer build is still admitted, under the policy signed in epoch 1.
 		joiner := l.nodeConfig("b", l.launchEnclave("machine-b", newer))
 		joiner.MinEpoch = 2
 		l.awaitReady(l.runNewNode(joiner))
@@ -397,8 +398,12 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 1)
 	l.awaitReplication()
 	dead := l.crashAll()
+	// whole counts the interrupted epochs whose state was complete. uncommitted counts those of them that had not yet committed the id of
+	// their new root.
 	whole, uncommitted := 0, 0
-	// A busy machine changes the number of records before the state. A sweep can then miss the cut before the root's entry, and is repeated.
+	// A sweep lets the disk fail one record later in each round, until the recovery succeeds. Each round uses two epochs: one is interrupted,
+	// and the next recovers from that. The number of records varies under load, so a sweep can miss the uncommitted case. Up to four sweeps
+	// run until it has occurred.
 	for epoch, records, sweeps := uint64(2), 1, 0; sweeps == 0 || (sweeps < 4 && (uncommitted == 0 || records > 1)); epoch, records = epoch+2, records+1 {
 		opened := false
 		r := l.recoveryFromDisks(dead)

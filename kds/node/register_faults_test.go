@@ -159,7 +159,7 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 							continue
 						case errors.Is(out.err, client.ErrOutcome):
 							outcomes.Add(1)
-							op.Return = math.MaxInt64
+							op.Return = math.MaxInt64 // an unknown outcome: the swap may take effect at any later time
 						default:
 							unknown.Add(1)
 							op.Return = math.MaxInt64
@@ -168,6 +168,7 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 					}
 				})
 			}
+			// Meanwhile, delay some links of a random node, usually the leader, for a random time.
 			for random := rand.New(rand.NewPCG(uint64(seed), 99)); time.Now().Before(end); {
 				slot := s.nodes[random.IntN(3)].slot
 				for _, n := range s.nodes {

@@ -131,6 +131,7 @@ func TestRegistersBelongToTheirApp(t *testing.T) {
 			t.Errorf("%s by another enclave: %v, want api.CodePolicyDenied", name, err)
 		}
 	}
+	// The same name under another constraint is a separate, empty register, and so is another name under the same constraint.
 	debug := appImage
 	debug.Debug = true
 	insecure, err := s.clientOf(s.launchEnclave("machine-app", debug), s.apiEndpoints()...).Register(debug.Constraint(), "db")
@@ -289,7 +290,7 @@ func TestRegistersComeWithTheLastNode(t *testing.T) {
 	s.expectRegister(r, 1, 1)
 }
 
-// cell is what a register holds, and what a client swaps in (swaps) or reads.
+// cell is a rollback register's value. As the input of an operation, it means a swap to that value if swaps is set, and otherwise a read.
 type cell struct {
 	swaps   bool
 	version uint64
@@ -302,7 +303,8 @@ type outcome struct {
 	err error
 }
 
-// oneRegister is the contract of persist.Register.
+// oneRegister models persist.Register for the linearizability checker. A swap succeeds if it has the next version or repeats the current
+// value, and otherwise conflicts.
 var oneRegister = porcupine.Model{
 	Init: func() any { return cell{} },
 	Step: func(state, input, output any) (bool, any) {
@@ -347,7 +349,7 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 					op.Output = readOrSwap(t.Context(), r, op.Input.(cell), &last)
 					op.Return = history.Tick()
 					if err := op.Output.(outcome).err; err != nil && !errors.Is(err, persist.ErrConflict) {
-						op.Return = math.MaxInt64
+						op.Return = math.MaxInt64 // an unknown outcome: the swap may take effect at any later time
 					}
 					history.Add(op)
 					done.Add(1)
@@ -387,7 +389,7 @@ func readOrSwap(ctx context.Context, r *client.Register, in cell, last *cell) (o
 			last.swaps = false
 			return out
 		}
-		*last = cell{version: in.version} // the next one begins there: it may be right, or too early
+		*last = cell{version: in.version} // continue as if it had succeeded, so the next swap may skip a version
 		return out
 	}
 	out.at.version, out.at.digest, out.err = r.Read(ctx)

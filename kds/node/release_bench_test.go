@@ -137,8 +137,8 @@ func (r rounds) reportMedians(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// measureCalls runs all calls at once, again and again, after one of each that does not count. It also returns the processor time that this
-// process has used.
+// measureCalls runs each call once to warm up, and then repeats all of them concurrently for d. It returns the latencies, the calls per
+// second, and this process's processor time.
 func measureCalls(b *testing.B, calls []func() error, d time.Duration) (took []time.Duration, rate float64, used time.Duration) {
 	var mu sync.Mutex
 	var warm, done sync.WaitGroup
@@ -411,9 +411,9 @@ func allowImage(image sim.Image) govern.Alternative {
 	return a
 }
 
-// BenchmarkRegisters swaps registers of three nodes: those of one enclave, which has as many stores as there are callers, and those of as
-// many enclaves, each over a channel of its own. Beside it, in turns, are as many callers of bare Raft commits. All of them share the
-// processors, the clients too, which verify every receipt.
+// BenchmarkRegisters swaps rollback registers in a cluster of three nodes, with one register for each caller. The callers either share one
+// enclave's client, or have one each. Bare Raft commits alternate with them as a baseline. The clients verify every receipt, and share the
+// processors with the nodes.
 func BenchmarkRegisters(b *testing.B) {
 	s := newSite(b)
 	s.startNodes("a", "b", "c")

@@ -52,7 +52,7 @@ func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 			s.awaitReady(wrong)
 			c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(), Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 				Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
-					if addr != wrong.APIAddr() && !all.Load() { // a client begins at a random node
+					if addr != wrong.APIAddr() && !all.Load() { // forces the client to begin at node c
 						return nil, errors.New("not yet")
 					}
 					return s.dialNode(ctx, kind, addr)

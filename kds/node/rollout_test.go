@@ -71,7 +71,8 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 	})
 }
 
-// Somebody submits the first statement alone. The whole request must not look accepted then.
+// A rollout request has two node policies: one allows the new build, and the next revokes the old one. Somebody submits the first alone. The
+// complete request must then fail, or the operators would believe that the revocation is pending.
 func TestRolloutWithoutItsSecondPolicy(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

@@ -180,7 +180,8 @@ func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	}
 }
 
-// Released clients try frames first, with or without evidence.
+// A node refuses the frames protocol to a client without evidence. Released clients try frames first anyway, so the refusal must make them
+// fall back to HTTP/2.
 func TestFramesNeedEvidence(t *testing.T) {
 	s := newSite(t)
 	addr := s.startNodes("a")[0].APIAddr()

@@ -141,7 +141,7 @@ func (s *site) keySet(ctx context.Context, n *runningNode) []byte {
 	return body
 }
 
-// Apps get the same key in frames as in HTTP/2. A leader that stops answers what it has, and the apps go on at other nodes without an error.
+// Apps get the same key in frames as in HTTP/2. When the leader stops gracefully, they continue at other nodes without an error.
 func TestFrameClientsFailOverWhenTheLeaderStops(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -191,7 +191,7 @@ func TestFrameClientsFailOverWhenTheLeaderStops(t *testing.T) {
 	apps.Wait()
 }
 
-// Clients of the first release take a code that they do not know for a final refusal.
+// Clients of the first software release treat an unknown code as a final refusal, so a handshake must use only codes that they know.
 func TestHandshakeRefusalsUseCodesOfTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[api.Code]ratls.Code{api.CodeNoQuorum: "no_quorum", api.CodeNodeOutdated: "bad_request"} {

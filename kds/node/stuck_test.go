@@ -62,6 +62,7 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 		victim.stop()
 		<-victim.done
 		s.restartNode(victim, nodeImage)
+		// Four members remain: the three voters, and the last of the stalled boots.
 		waitUntil(t, "only the newest of them is left", func() bool { return len(l.replica.members()) == 4 })
 	})
 }
@@ -110,6 +111,7 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 	} {
 		c := silent.ask()
 		s.stallAdmission(other, nodeImage, l, kindGrant)
+		// The other slot has its grant now. A read that times out shows that the stalled admission is still open.
 		c.SetDeadline(time.Now().Add(10 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("silent %s: the other node had to wait for the end of its admission: %v, want os.ErrDeadlineExceeded", silent.where, err)
@@ -118,8 +120,8 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 	}
 }
 
-// Code that the node policy has expelled leaves the configuration, also where the host has started a boot of accepted code in the
-// slot that never gets a vote.
+// A node whose build is revoked must be removed and exit. The host cannot prevent that by starting an allowed build in the same slot and
+// stalling its admission before it becomes a voter.
 func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -218,8 +218,8 @@ func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 	})
 }
 
-// The machine meets an entry of a later build: the node serves nothing, keeps
-// its process and its roots, and reports no progress that it has not made.
+// The state machine halts at an entry that only a later build understands. The node then serves nothing and reports no progress, but keeps
+// running with its roots.
 func TestHaltedNode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

@@ -80,7 +80,8 @@ func TestExpelledCodeOnEitherSideOfASurvivor(t *testing.T) {
 	l.manualRecoveryOn("machine-d", newImage(), 0).expectAllRefused("accepted code, and an expelled survivor", alive, errorContaining("node policy"))
 }
 
-// A platform is revoked, that of the recovering enclave or that of the survivor: no history, no roots, and nobody stops.
+// If the platform of either the recovering enclave or the survivor is revoked, neither the log nor the roots are transferred, and the survivor
+// keeps running.
 func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -136,7 +137,7 @@ func TestSurvivorCannotHideItsRevocation(t *testing.T) {
 			switch calls {
 			case 1:
 				stopAlive(report, s)
-			case 2: // as if its stop were proof
+			case 2: // declares the revoked survivor stopped again, which must also be refused
 				if !errorContaining("declared stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
 					t.Errorf("first statement refused with %v, survivor's problem %q, want its stop and history refused by the node policy", refused, report.Archives[0].Problem)
 				}
@@ -145,7 +146,7 @@ func TestSurvivorCannotHideItsRevocation(t *testing.T) {
 				}
 				s.Epoch = 3
 				setFate(s, api.ID(alive.ServerID()), api.FateStopped)
-			case 3:
+			case 3: // leaves the survivor declared destroyed, which is accepted
 				if !errorContaining("declared stopped")(refused) {
 					t.Errorf("statement that declares the revoked survivor stopped: %v, want that fate refused", refused)
 				}
@@ -168,8 +169,8 @@ func TestSurvivorCannotHideItsRevocation(t *testing.T) {
 	})
 }
 
-// The host routes a stopped survivor's address to one that still runs (raftstore/model, "a stop is remembered by address"). If
-// that one counted as stopped, it could acknowledge entries that the new epoch lacks.
+// The host routes a stopped survivor's address to a survivor that still runs (raftstore/model, "a stop is remembered by address"). The second
+// must not count as stopped, because it could still acknowledge entries that the new epoch lacks.
 func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -289,6 +290,8 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 			}
 			s := l.statementForNewest(report)
 			stopAlive(report, s)
+			// The first statement continues the survivor's outdated log. The second declares the survivor lost, although only it has the
+			// roots. The third is correct.
 			switch calls++; calls {
 			case 1:
 				s.Source = report.Archive(id).Source()
@@ -310,7 +313,8 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 	})
 }
 
-// A survivor that has missed a change of the operators takes no statement for the newer archive. The recovery must lose nothing all the same.
+// The survivor has missed a change of operators that the newer archives contain, so it accepts only the former operators' signatures. They
+// sign a first statement, and the new operator signs a second. The recovered cluster must have the new operator.
 func TestNewerArchiveWithOtherOperators(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -376,7 +380,7 @@ func TestDecryptingArchivesRevealsNoRoots(t *testing.T) {
 		for words, change := range map[string]func(*api.RecoveryStatement){
 			"have signed for enclave": func(s *api.RecoveryStatement) { s.Enclave[0]++ },
 			"name it with --stopped":  func(s *api.RecoveryStatement) { setFate(s, s.Source.ServerID, api.FateDestroyed) },
-			"2 are needed":            nil,
+			"2 are needed":            nil, // a correct statement with only one signature
 		} {
 			keys := l.keys[:2]
 			if change == nil {

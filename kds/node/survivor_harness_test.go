@@ -27,7 +27,8 @@ func newSurvivorSite(t *testing.T) *recoverySite {
 	return l
 }
 
-// crashAllExcept crashes all nodes except the given ones, and returns the crashed nodes.
+// crashAllExcept crashes all nodes except the given ones, and returns the crashed nodes. It empties l.nodes, so later nodes do not try to join
+// the survivors.
 func (l *recoverySite) crashAllExcept(alive ...*runningNode) (dead []*runningNode) {
 	l.t.Helper()
 	for _, n := range l.nodes {
@@ -40,7 +41,8 @@ func (l *recoverySite) crashAllExcept(alive ...*runningNode) (dead []*runningNod
 	return dead
 }
 
-// isolateFollower cuts a follower off, so that what the others do from here on is not in its log.
+// isolateFollower cuts a follower off, so that its log misses all later entries. It also removes the follower from l.nodes, so crashAllExcept
+// leaves it running.
 func (l *recoverySite) isolateFollower() *runningNode {
 	l.awaitReplication()
 	alive := l.pickFollower()
@@ -68,6 +70,7 @@ func (l *recoverySite) fromSurvivors(dead, alive []*runningNode, change func(*Re
 	return r
 }
 
+// stopAlive edits a statement to declare every live server stopped. It does not stop any server itself.
 func stopAlive(report *RecoveryReport, s *api.RecoveryStatement) {
 	for _, o := range report.Servers {
 		if o.Alive {

@@ -89,14 +89,14 @@ func TestSurvivorRefuses(t *testing.T) {
 		for name, a := range map[string]struct {
 			change func(*api.RecoveryStatement)
 			keys   []ed25519.PrivateKey
-			say    string
+			say    string // must appear in the refusal
 		}{
 			"another enclave":                       {func(s *api.RecoveryStatement) { s.Enclave[0] ^= 1 }, two, "have signed for enclave"},
 			"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
 			"no signature":                          {nil, nil, "operators have signed"},
 			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], unauthorized}, "is not an operator's"},
 			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it belongs to cluster"},
-			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"},
+			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"}, // the current epoch instead of a new one
 			"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},
 			"an older state":                        {func(s *api.RecoveryStatement) { s.Source.Applied--; s.Source.LogSize-- }, two, "another state of this server"},
 			"a server that is said to be destroyed": {func(s *api.RecoveryStatement) { setFate(s, api.ID(alive.ServerID()), api.FateDestroyed) }, two, "name it with --stopped"},
@@ -328,7 +328,7 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 			if a != nil {
 				t.Error("the report has the survivor's history although the connection was cut")
 			}
-			return &RecoveryApprovals{}, nil
+			return &RecoveryApprovals{}, nil // an empty answer is refused, so the recovery inspects the survivors again
 		}
 		if calls > 3 || a == nil {
 			t.Errorf("approval round %d after the refusal %v, want at most 3 rounds with the source in the report", calls, refused)

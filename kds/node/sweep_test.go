@@ -50,6 +50,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
 			return err
 		}
+		// The strict apps require an up-to-date TCB. The patient app also accepts an outdated one, so the forecast never refuses it.
 		apps := map[string]*sim.Enclave{}
 		for _, machine := range []string{"strict-1", "strict-2", "patient"} {
 			apps[machine] = s.launchEnclave(machine, appImage)

@@ -26,7 +26,8 @@ func (h hiddenFromPeers) DialContext(ctx context.Context, kind, addr string) (ne
 	return h.network.DialContext(ctx, kind, addr)
 }
 
-// clockAtEvidence is a connection whose far host sets its node's clock an hour ahead when it sees a message as large as evidence.
+// clockAtEvidence simulates a host that sets its node's clock an hour ahead when the client sends its evidence, which the host recognises by
+// its size.
 type clockAtEvidence struct {
 	net.Conn
 	clock *offsetClock
@@ -60,7 +61,8 @@ func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 		old := boot(true)
 		configured, members := l.apiEndpoints(), filepath.Join(t.TempDir(), "members.json")
 
-		// start is one start of an app. With a hiccup, a and b answer after 5 seconds, and the host of c plays with its clocks.
+		// start runs an app that requests one key. With hiccup, connecting to a and b takes 5 seconds, and c's boots get a wrong clock during
+		// the handshake.
 		start := func(hiccup bool) error {
 			c, err := client.New(client.Config{ClusterID: l.pins.ClusterID, Endpoints: configured, MembersFile: members, Root: l.world.Root(),
 				Attest: l.attesterFor(l.launchEnclave("machine-app", appImage)),

@@ -29,6 +29,7 @@ var (
 // requestTimeout is how long an app waits for one key during an upgrade.
 const requestTimeout = slow * 30 * time.Second
 
+// newImage returns version 2 of the node's build.
 func newImage() sim.Image {
 	v2 := nodeImage
 	v2.Version = "2"
@@ -102,7 +103,7 @@ func (s *site) nodesExcept(not *runningNode) (list []*runningNode) {
 	return list
 }
 
-// A surge: D comes in with a ticket, then A is removed, under load.
+// A surge upgrade under load: node d joins with a ticket before node a is removed. No request fails.
 func TestSurgeUpgrade(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -196,7 +197,7 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 		}
 		restart()
 		waitUntil(t, "the level has risen", func() bool { return s.awaitLeader().replica.machine.View().Level == state.KnownLevel() })
-		restart()
+		restart() // RTMRs are recorded at admission, so only boots after the level has risen have them
 		for _, m := range members() {
 			mrtd := updated.MRTD()
 			ok := m.Measurement == hex.EncodeToString(mrtd[:]) && len(m.RTMR) == 4

@@ -28,6 +28,7 @@ func TestOperatorsAcceptAState(t *testing.T) {
 	for v := range uint64(5) {
 		mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", v+1, byte(v+1)), newStep(StepSwap, one, "log", v+1, byte(v+1)), newStep(StepSwap, two, "db", v+1, byte(v+1)))
 	}
+	// confirmation sets the register db, now at version 5, to the backup's digest 2. The register then has version 6.
 	confirmation := func(change func(*api.RegistersConfirmation)) *api.RegistersConfirmation {
 		w := &api.RegistersConfirmation{Constraint: "C:aa", Name: "db", Accept: api.ID{2}, Version: 5}
 		change(w)

@@ -17,7 +17,7 @@ var (
 
 const awsLine = "NITROTPM:aa NITROTPM_PCR2:bb"
 
-// awsDocument replicates a document that was made at a time in Unix seconds.
+// awsDocument returns the entry that replicates an AWS attestation document, issued at the given Unix time.
 func awsDocument(at int64) *PutCollateral {
 	return &PutCollateral{Epoch: 1, Key: awsKey, Bundle: []byte("document"), Meta: CollateralMeta{
 		TCBInfoIssue: at, QEIdentityIssue: at, PCKCRLIssue: at, RootCRLIssue: at, LatestIssue: at, CollateralSHA256: [32]byte{1, byte(at), byte(at >> 8), byte(at >> 16)}}}
@@ -35,6 +35,7 @@ func awsRelease() *Release {
 	return e
 }
 
+// Entries that rely on AWS evidence are rejected until the cluster has reached LevelAWS and the operators have allowed AWS.
 func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	t.Parallel()
 	low := genesisEntry(t)
@@ -59,7 +60,7 @@ func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	mustApply(t, m, awsDocument(5000))
 	mustApply(t, m, awsRelease())
 
-	// The switch also stops the decisions that a node has made before it.
+	// Disallowing AWS also rejects entries that a node has decided on, but not yet committed.
 	mustOperate(t, m, disallow)
 	expectRejected(t, "a release under way", m, awsRelease(), ErrAWS)
 	if out := mustApply(t, m, batchReleases(t, awsRelease(), releaseEntry(1))).(ReleasedTogether); !errors.Is(out.Results[0].Err, ErrAWS) || out.Results[1].Err != nil {
@@ -70,6 +71,7 @@ func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	expectRejected(t, "a hold under way", m, hold, ErrAWS)
 }
 
+// The operators cannot disallow AWS while a member runs there, or while the node policy allows a build on AWS.
 func TestAWSStaysOnWhileNodesNeedIt(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { m.NodePolicy = []string{"C:aa", awsLine} }), collateralEntry(1), admitEntry(), awsDocument(5000), awsAdmitEntry("b", 2))
@@ -86,6 +88,8 @@ func TestAWSStaysOnWhileNodesNeedIt(t *testing.T) {
 	}
 }
 
+// An AWS document replaces the replicated one, and advances the time floor, only if it is at least a day newer. Each step has a document's
+// time, and the expected collateral version and time floor.
 func TestAWSDocumentIsReplacedOnceADay(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
@@ -118,13 +122,14 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 		if err := New().Restore(bytes.NewReader(raw[:len(raw)-emptyTrailsSize-1])); err == nil {
 			t.Error("a snapshot without the switch was restored")
 		}
-		raw[len(raw)-emptyTrailsSize-1] = 0xf4 // false
+		raw[len(raw)-emptyTrailsSize-1] = 0xf4 // sets the AWS switch, the last byte before the trails, to CBOR's false
 		if err := New().Restore(bytes.NewReader(raw)); on && (err == nil || !strings.Contains(err.Error(), "switched off")) {
 			t.Errorf("a member on AWS without the switch: %v, want an error that says AWS is switched off", err)
 		}
 	}
 }
 
+// An admission is malformed if it is for a Nitro Enclave, or for a NitroTPM instance with a measurement of an enclave's length.
 func TestEnclaveOfAWSIsNoMember(t *testing.T) {
 	t.Parallel()
 	enclave, short := awsAdmitEntry("b", 2), awsAdmitEntry("b", 2)

@@ -67,6 +67,7 @@ func TestCapacityIsReservedForRevocations(t *testing.T) {
 	more.Policies = 9
 	mustOperate(t, m, more)
 	expectRejected(t, "a new policy", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
+	// At full capacity, a key release succeeds without recording its use in the policy.
 	mustApply(t, m, auditedBatch(t, releaseOf(p, 2, 1)))
 	if ordersPolicy(t, m) != p {
 		t.Error("a key release changed the policy although the capacity is full")
@@ -74,6 +75,7 @@ func TestCapacityIsReservedForRevocations(t *testing.T) {
 	mustApply(t, m, approvedBy(t, changeStatement(t, m, policyDocument(100, large(1))), alice))
 	expectRejected(t, "a policy that grows and grows", m, approvedBy(t, changeStatement(t, m, policyDocument(101, large(2))), bob), ErrFull)
 
+	// A large policy can still shrink, here from 31 named builds to 25.
 	id, _ := m.PolicyNamed("acme/large")
 	l, _ := m.Policy(id)
 	revocation := marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: clusterID(t), Epoch: 1, Policy: id, After: l.Last, Expires: "2027-01-20",
@@ -99,6 +101,7 @@ func TestNoBindingCanUseAllRegisters(t *testing.T) {
 		t.Errorf("one more: %v, want ErrNoRoom", err)
 	}
 	s.constraintUse.registers = MaxRegisters/2 - 80 // as if others had made them
+	// A binding may take only a fraction of the capacity that is left.
 	for i := range 11 {
 		if err := swaps(1, i, false); (err == nil) != (i < 9) {
 			t.Errorf("number %d, while 80 are left: %v, want only the first 9 to succeed", i, err)

@@ -2,7 +2,8 @@ package state
 
 import "testing"
 
-// The host of c sets its clock back, and begins a new round after each answer.
+// The host of c sets its clock back, and keeps starting new rounds of clock reports. Nodes a and b must still be able to confirm each other's
+// time.
 func TestOneHostCannotVoidTheOthersClocks(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), joinEntry("b", 2, 2), joinEntry("c", 3, 3))

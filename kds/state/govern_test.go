@@ -390,6 +390,7 @@ func TestPoliciesOutliveARecovery(t *testing.T) {
 	}
 }
 
+// releaseOf returns a key release under the policy's current statement. build is the first byte of the workload's measurement.
 func releaseOf(p *Policy, day uint64, build byte) *ReleaseGoverned {
 	return &ReleaseGoverned{Release: *releaseEntry(1), Policy: p.ID, Last: p.Last,
 		Use: Use{Day: day, Counter: 1, TEE: "sgx", Measurement: append([]byte{build}, make([]byte, 31)...)}}
@@ -442,6 +443,7 @@ func TestFloorsOfNamedBuilds(t *testing.T) {
 	m := machineWith(t, first, rootsEntry(1, 1), collateralEntry(1), member)
 	mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
 	mustApply(t, m, approvedBy(t, createStatement(t, policyDocument(3)), alice))
+	// is checks how many minimum security versions the policy enforces on named builds.
 	is := func(when string, want int) {
 		t.Helper()
 		if got := ordersPolicy(t, m).Held(); len(got) != want {

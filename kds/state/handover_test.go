@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// newOperators are seven operators, four of whom must sign, with recipients as long as age's with post-quantum keys.
+// newOperators returns a change to seven operators with a threshold of four, and four of their keys. n selects the keys. The recipients are as
+// long as age's post-quantum recipients.
 func newOperators(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
 	c := &api.OperatorsChange{Operators: api.Operators{Threshold: 4}}
 	var keys []ed25519.PrivateKey

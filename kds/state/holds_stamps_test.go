@@ -8,6 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// From LevelKeyRecords on, a write of a hold names the revision that it has read. A host that replays an old removal therefore cannot remove a
+// hold that was created later.
 func TestHoldWritesNameTheirRevision(t *testing.T) {
 	t.Parallel()
 	write := func(m *Machine, set Hold, read api.HoldRevision) *SwapHold {

@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// applyProgramHold applies a hold of a program under the policy.
+// applyProgramHold sets a program's hold under the policy acme/orders, or only reads it if set is nil. If condition is not nil, the current
+// hold must equal it, so &Hold{} means "only if there is no hold yet".
 func applyProgramHold(t *testing.T, m *Machine, name string, set, condition *Hold) Holding {
 	t.Helper()
 	p, b := ordersPolicy(t, m), currentBasis(m)
@@ -22,6 +23,8 @@ func applyProgramHold(t *testing.T, m *Machine, name string, set, condition *Hol
 	return mustApply(t, m, &PutHold{Basis: b, Binding: id, Kind: api.HolderProgram, Name: name, Set: set, If: condition, TEE: "sgx", Measurement: make([]byte, 32)}).(Holding)
 }
 
+// A hold survives a snapshot and a recovery without loss. Restore rejects a hold with an unknown policy or kind, or with a future counter or
+// epoch.
 func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
 	m, want := machineWithPolicy(t), Hold{Generation: 1, Counter: 1, Kept: true}

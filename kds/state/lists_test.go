@@ -39,7 +39,8 @@ func acceptEach(t *testing.T, m *Machine, entries []Entry) {
 	}
 }
 
-// One statement accepts all registers that a policy can have. A node that begins from a snapshot in the middle ends with the same state.
+// One statement can set all rollback registers of a policy to the states of a backup. Its list of states is committed in parts first. A node
+// that restores a snapshot from between two parts ends with the same state.
 func TestLongestListInParts(t *testing.T) {
 	t.Parallel()
 	if api.MaxLongList != MaxRegistersOf {
@@ -79,7 +80,8 @@ func TestLongestListInParts(t *testing.T) {
 	}
 }
 
-// Apply does not trust the node that has proposed the parts.
+// The parts of a list of states are not signed, so the node that proposes them could omit or change one. Apply rejects the final statement
+// unless the parts match its signed hash, and a rejected statement changes no rollback register.
 func TestAttacksOnListsInParts(t *testing.T) {
 	t.Parallel()
 	m, one := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), bindingOfConstraint(t, "C:aa")

@@ -40,6 +40,7 @@ func moveEntry(t testing.TB, m *Machine, key ed25519.PrivateKey, slot string, se
 	return e
 }
 
+// Rescheduling a slot to another machine uses one of the join key's moves, and is recorded. A restart on the same machine uses none.
 func TestMovesAreCountedAndRecorded(t *testing.T) {
 	t.Parallel()
 	m := machineWithJoinKey(t, 2)
@@ -75,6 +76,8 @@ func TestRecordOfMovesIsBounded(t *testing.T) {
 	}
 }
 
+// A move is rejected if its signature is by another key or for another boot, slot or cluster, if it breaks a rule of admission, or if the
+// state has changed since the leader's decision. Rejected moves do not count against the join key.
 func TestMovesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	m := machineWithJoinKey(t, 9)
@@ -92,6 +95,7 @@ func TestMovesThatAreRefused(t *testing.T) {
 	expectRejected(t, "a new slot", m, moveEntry(t, m, joinKey, "d", 20, 20), ErrMove)
 	expectRejected(t, "the machine of another slot", m, moveEntry(t, m, joinKey, "b", 20, 3), ErrOneSlot)
 
+	// The leader decides on three moves from the same state. Only the first to be committed takes effect.
 	first, sameSlot, otherSlot := moveEntry(t, m, joinKey, "b", 20, 20), moveEntry(t, m, joinKey, "b", 21, 21), moveEntry(t, m, joinKey, "c", 30, 30)
 	mustApply(t, m, first)
 	expectRejected(t, "a second claimant of the slot", m, sameSlot, ErrMove)
@@ -112,6 +116,8 @@ func TestMovesThatAreRefused(t *testing.T) {
 	}
 }
 
+// A join key becomes invalid when it is withdrawn or replaced, or when the operators change. A move that was already decided is then rejected,
+// and replaying the old statement does not restore the key.
 func TestJoinKeyEnds(t *testing.T) {
 	t.Parallel()
 	operators := machineWithJoinKey(t, 1).View().Operators
@@ -194,6 +200,7 @@ func (p *recoveryPlan) termsEntry(change func(*api.RecoveryTerms)) *RecoverTerms
 	return &RecoverTerms{Terms: raw, Approvals: api.Approve(raw, p.keys...)}
 }
 
+// admitRecoveringBoot admits the enclave that planRecovery names (0xee) to slot a, on that slot's platform (9).
 func admitRecoveringBoot(t testing.TB, m *Machine) {
 	mustApply(t, m, &moveEntry(t, m, joinKey, "a", 0xee, 9).Admit)
 }
@@ -212,6 +219,8 @@ func TestRecoveryEndsTheJoinKey(t *testing.T) {
 	}
 }
 
+// Recovery terms set the new epoch's join key, and assign slots to machines. They must be signed for this recovery, and cannot be replayed
+// later. TryTerms predicts the result without changing the state.
 func TestRecoveryTerms(t *testing.T) {
 	t.Parallel()
 	source := machineWithJoinKey(t, 5)
@@ -254,7 +263,8 @@ func TestRecoveryTerms(t *testing.T) {
 	expectRejected(t, "the terms again, to refill the key", m, good, ErrRecovery)
 }
 
-// "No join key" is the zero key, and nothing keeps the operators from listing that key.
+// An operator's key must not be the join key, and the zero key stands for "no join key". If the operators list the zero key, snapshots must
+// still restore, and withdrawing the join key must still work.
 func TestZeroOperatorKeyIsNoJoinKey(t *testing.T) {
 	t.Parallel()
 	m := machineWithJoinKey(t, 1)

@@ -124,6 +124,7 @@ func malleateSignature(signature []byte) []byte {
 	return out
 }
 
+// Replayed, malformed, wrongly signed and inapplicable operator statements are rejected, and change nothing.
 func TestStatementAttacks(t *testing.T) {
 	t.Parallel()
 	second := admitEntry()
@@ -173,7 +174,7 @@ func TestStatementAttacks(t *testing.T) {
 	}
 	cases := map[string]struct {
 		raw  []byte
-		by   []api.Approval
+		by   []api.Approval // nil means valid signatures of two operators
 		want error
 	}{
 		"replayed":                  {used, two(used), ErrSequence},
@@ -232,7 +233,7 @@ func TestStatementAttacks(t *testing.T) {
 	}
 }
 
-// joinEntry is an Admit for a new slot.
+// joinEntry returns the admission of a new slot. server and platform are the first bytes of the two ids.
 func joinEntry(slot string, server, platform byte) *Admit {
 	e := admitEntry()
 	e.Slot, e.ServerID, e.PlatformID = slot, [32]byte{server}, [32]byte{platform}
@@ -254,6 +255,7 @@ func TestTicketsEndWithTheirOperators(t *testing.T) {
 	mustApply(t, m, joinEntry("b", 2, 2))
 }
 
+// Without open slots, a machine needs a ticket to take a slot. A ticket admits one boot on one platform to one slot, once.
 func TestTickets(t *testing.T) {
 	t.Parallel()
 	closed := func(m *api.Manifest) { m.OpenSlots = 0 }
@@ -351,6 +353,7 @@ func TestRemovedAreBounded(t *testing.T) {
 	}
 }
 
+// Entries and joiners must fit the cluster's feature level. The level rises only if every member supports it, and never falls.
 func TestLevels(t *testing.T) {
 	t.Parallel()
 	low := genesisEntry(t)

@@ -12,7 +12,7 @@ import (
 func TestProofsUnderLaterHeads(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
-	for _, first := range []int{0, 1, 2, 3, 7, 8, 21, 64, 100} {
+	for _, first := range []int{0, 1, 2, 3, 7, 8, 21, 64, 100} { // the index at which the tail begins
 		var f frontier
 		var leaves, roots [][32]byte
 		add := func() [32]byte {
@@ -34,6 +34,8 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 		for size := 1; size <= len(leaves); size++ {
 			for index := range size {
 				proof, ok := m.Prove(uint64(index), uint64(size))
+				// The log has first+70 leaves. If first is below 58, that is fewer than 128, so the peaks from leaf 64 on are inside the tail.
+				// Otherwise only those from leaf 128 on are certain to be.
 				peakInTail := first == 0 || (first < 58 && index >= 64) || index >= 128
 				if !ok && peakInTail {
 					t.Fatalf("tail from %d: no proof of leaf %d of %d, want one", first, index, size)

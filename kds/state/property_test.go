@@ -13,9 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// genEntries draws a history with rejected entries in it, of a cluster that
-// begins at its level or one below.
-// Statements of operators are drawn for the sequence numbers that may come up.
+// genEntries draws a random history, in which some entries will be rejected. The cluster begins at the highest feature level or one below.
+// Operator statements get small random sequence numbers, so that some of them apply.
 func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 	var out [][]byte
 	id, err := api.ClusterID(defaultManifest(t), identity)
@@ -194,6 +193,8 @@ func TestPropertyDeterministic(t *testing.T) {
 	})
 }
 
+// An entry that decodes has exactly one encoding, and leaves a state that can be restored. Any other input halts the machine without changing
+// its state.
 func FuzzApply(f *testing.F) {
 	lost := planRecovery(f, machineWith(f, genesisEntry(f), collateralEntry(1), admitEntry()))
 	for _, e := range []Entry{genesisEntry(f), collateralEntry(1), admitEntry(), releaseEntry(1), &RaiseLevel{Epoch: 1, Level: 2}, rootsEntry(1, 1), rootsEntry(2, 1, 2), lost.recoverEntry(), lost.partEntries(MaxPart)[0],
@@ -239,6 +240,7 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
+// Restore either rejects a snapshot and leaves the machine empty, or yields a working machine that writes the same bytes again.
 func FuzzRestore(f *testing.F) {
 	f.Add(snapshotBytes(f, machineWithHistory(f)))
 	f.Add(snapshotBytes(f, New()))

@@ -73,8 +73,8 @@ func TestEnclavesWithoutAPolicyCannotExceedTheQuota(t *testing.T) {
 	}
 	for _, step := range []struct {
 		what string
-		at   int64
-		want int
+		at   int64 // the time that node a claims
+		want int   // how many of 30 key releases are accepted
 	}{
 		{"an earlier time", now - 5*hour, 0},
 		{"less than an hour", now + hour - 1, 0},

@@ -93,6 +93,8 @@ func machineWithHistory(t testing.TB) *Machine {
 	return m
 }
 
+// A recovery carries the old state into epoch 2, whatever the size of the snapshot's parts. The new epoch admits no other node and releases no
+// key until the recovering boot has committed its roots and been admitted.
 func TestRecovery(t *testing.T) {
 	t.Parallel()
 	source := machineWithHistory(t)
@@ -243,6 +245,7 @@ func TestRecoveryOfARecovery(t *testing.T) {
 	}
 }
 
+// A recovery is rejected if its statement is invalid, or if the snapshot is not the state that the operators have signed for.
 func TestRecoveryAttacks(t *testing.T) {
 	t.Parallel()
 	source := machineWithHistory(t)
@@ -256,6 +259,7 @@ func TestRecoveryAttacks(t *testing.T) {
 	begun.Apply(1, mustEncode(t, half.recoverEntry()))
 
 	rehash := func(p *recoveryPlan) { p.statement.Source.StateSHA256 = sha256.Sum256(p.snapshot) }
+	// These faults are in the statement, so the first entry is rejected.
 	atOnce := map[string]func(*recoveryPlan){
 		"signed by one": func(p *recoveryPlan) { p.keys = operatorKeys[:1] },
 		"signed by unknown keys": func(p *recoveryPlan) {
@@ -283,6 +287,7 @@ func TestRecoveryAttacks(t *testing.T) {
 		expectRejected(t, name, New(), p.recoverEntry(), ErrRecovery)
 	}
 
+	// These faults show only when the whole snapshot has arrived. The machine must then be empty, and accept a valid recovery.
 	atTheEnd := map[string]func(*recoveryPlan){
 		"another state": func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, rolledBack) },
 		"a state that fits but for its hash": func(p *recoveryPlan) {
@@ -377,6 +382,7 @@ func TestRecoveryNeedsMoreThanHalf(t *testing.T) {
 	}
 }
 
+// During a recovery, the machine accepts only the next part of the snapshot.
 func TestRecoveryParts(t *testing.T) {
 	t.Parallel()
 	source := machineWithHistory(t)

@@ -33,7 +33,7 @@ func BenchmarkRegisterStep(b *testing.B) {
 	}
 }
 
-// BenchmarkStepRegisters applies entries with steps of as many enclaves, each of which has one of 256 registers.
+// BenchmarkStepRegisters applies entries of 1 or 128 swaps, which cycle through 256 rollback registers.
 func BenchmarkStepRegisters(b *testing.B) {
 	for _, n := range []int{1, 128} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {

@@ -18,6 +18,7 @@ func TestDebugEnclavesHaveASeparateRegisterLimit(t *testing.T) {
 		_, err := s.applyStep(&e, false, 1)
 		return err
 	}
+	// Fill one binding after another, until not even a new binding gets a register.
 	for binding := 0; swap(StepDebugSwap, binding, 0, 1) == nil; binding++ {
 		for name := 1; swap(StepDebugSwap, binding, name, 1) == nil; name++ {
 		}
@@ -118,7 +119,8 @@ func TestDroppingBindingsFreesCapacity(t *testing.T) {
 	}
 }
 
-// Old and new nodes must refuse the same steps.
+// From LevelDisabling on, a dropped binding no longer counts against the limit on bindings. Below that level it must still count, because
+// older nodes count it.
 func TestDroppedBindingsStopCountingAtLevelDisabling(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]error{LevelDisabling - 1: ErrNoRoom, LevelDisabling: nil} {
@@ -130,6 +132,7 @@ func TestDroppedBindingsStopCountingAtLevelDisabling(t *testing.T) {
 			mustOperate(t, m, &api.RegistersDrop{Constraint: text})
 		}
 		for _, m := range []*Machine{restoreCopy(t, m), m} {
+			// Both limits are reached, counting the two dropped bindings. Without those, one debug and one production binding fit.
 			m.data.registers.constraintUse.bindings, m.data.registers.debugUse.bindings = MaxRegisterBindings/2, MaxRegisterBindings/2/debugShareDivisor
 			got := mustApplySteps(t, m, currentBasis(m), newStep(StepDebugSwap, [32]byte{1}, "db", 1, 1), newStep(StepDebugSwap, [32]byte{2}, "db", 1, 1),
 				newStep(StepSwap, [32]byte{3}, "db", 1, 1), newStep(StepSwap, [32]byte{4}, "db", 1, 1))

@@ -32,6 +32,7 @@ func bindingOfConstraint(t testing.TB, constraint string) [32]byte {
 	return id
 }
 
+// newStep returns a step of a rollback register. digest is the digest's first byte. A StepProve has a receipt of epoch 1.
 func newStep(kind uint64, binding [32]byte, name string, version uint64, digest byte) RegisterStep {
 	s := RegisterStep{Kind: kind, Binding: binding, Name: api.RegisterName(name), Version: version, Digest: [32]byte{digest}}
 	if kind == StepProve {
@@ -316,6 +317,7 @@ func TestOperatorsAndApproversConfirmRegisters(t *testing.T) {
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", 1, 1), newStep(StepSwap, one, "log", 1, 1), newStep(StepSwap, two, "db", 1, 1))
 	mustApplySteps(t, m, ours, newStep(StepSwap, theirBinding, "db", 1, 1), newStep(StepSwap, theirBinding, "log", 1, 1))
 	m = recoverMachine(t, m, api.AcceptEntriesSentence)
+	// unconfirmed checks the numbers of unconfirmed registers of C:aa, C:bb and the policy, in that order.
 	unconfirmed := func(want ...uint64) {
 		t.Helper()
 		got := []uint64{m.Registers(one, false).Unconfirmed, m.Registers(two, false).Unconfirmed, m.Registers(theirBinding, true).Unconfirmed}
@@ -344,7 +346,7 @@ func TestOperatorsAndApproversConfirmRegisters(t *testing.T) {
 	if !later("acme/new", 2) {
 		t.Error("a policy that was signed after the loss has unconfirmed registers")
 	}
-	mustOperate(t, m, &api.RegistersConfirmation{})
+	mustOperate(t, m, &api.RegistersConfirmation{}) // confirms the registers of all constraints
 	unconfirmed(0, 0, 2)
 	if later("acme/old", 1) || later("acme/undated", 0) {
 		t.Error("a policy that may predate the loss has confirmed registers")
@@ -388,6 +390,8 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 	if err := New().Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
 	}
+	// The rows are two bindings, two live registers ("cells") and one removed name ("grave"). Each offset selects a byte of the field that the
+	// case names.
 	for name, spoil := range map[string]func(b []byte) []byte{
 		"cut":                  func(b []byte) []byte { return b[:len(b)-1] },
 		"more":                 func(b []byte) []byte { return append(b, 0) },

@@ -9,7 +9,7 @@ import (
 
 var bothBuilds, newBuild = []string{"C:aa", "C:bb"}, []string{"C:bb"}
 
-// rolloutTo is the next statement: a node policy, and the one that follows it.
+// rolloutTo returns the entry that begins a rollout of two node policies. The first applies at once, and the second when the rollout ends.
 func rolloutTo(t testing.TB, m *Machine, first, then []string) *BeginRollout {
 	version := m.View().NodePolicy
 	return &BeginRollout{
@@ -88,6 +88,8 @@ func TestRolloutAsFirstStatement(t *testing.T) {
 	}
 }
 
+// A rollout's second statement must be a signed node policy with the same sequence number as the first. It must follow the first policy's
+// version, remove at least one build, and add none.
 func TestRolloutsThatAreRefused(t *testing.T) {
 	t.Parallel()
 	m := machineWithJoinKey(t, 1)
@@ -116,6 +118,7 @@ func TestRolloutsThatAreRefused(t *testing.T) {
 	}
 }
 
+// Another node policy or a change of the operators cancels a pending rollout.
 func TestRolloutIsCancelled(t *testing.T) {
 	t.Parallel()
 	for name, body := range map[string]api.AdminBody{
@@ -143,8 +146,8 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 	}
 }
 
-// The operators sign the next update while a rollout is pending, and the host lets that rollout finish first. The next update's
-// second policy then has the current version as its parent. Submitted alone, it would revoke the build that all members run.
+// The operators sign the next update while a rollout is pending, and the host lets that rollout finish first. The next update's second policy
+// then has the current version as its parent. It must be rejected on its own, because it would revoke the build that all members run.
 func TestSecondPolicyOfARolloutCannotBeSubmittedAlone(t *testing.T) {
 	t.Parallel()
 	m := machineWithJoinKey(t, 1)

@@ -30,6 +30,8 @@ func secretEntry(t testing.TB, m *Machine, name string, size int) *PutSecret {
 	return &PutSecret{Signed: *approvedBy(t, text, governtest.New(1), governtest.New(2)), Ciphertext: ciphertext}
 }
 
+// Secrets, team rights and the CA's settings survive a snapshot. A recovery keeps secrets too, but leaves them unconfirmed if it has lost
+// entries. Restore rejects inconsistent values.
 func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
@@ -112,6 +114,8 @@ func TestEntriesOfSecretsNeedTheirLevel(t *testing.T) {
 	}
 }
 
+// The agreed time is the latest time that a majority of the members' clocks have reached: here the third highest of four reports, or 0 while
+// there are fewer than three.
 func TestAgreedTimeIsThatOfAMajority(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), joinEntry("b", 2, 2), joinEntry("c", 3, 3), joinEntry("d", 4, 4))

@@ -42,7 +42,9 @@ func TestRestoreRefusals(t *testing.T) {
 	newer := admitEntry()
 	newer.Incarnation, newer.ServerID = 2, [32]byte{3}
 	good := snapshotBytes(t, machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), b, newer, other, releaseEntry(1)))
-	wait := api.Ticket{Slot: "c", ServerID: [32]byte{7}, PlatformID: [32]byte{7}}
+	wait := api.Ticket{Slot: "c", ServerID: [32]byte{7}, PlatformID: [32]byte{7}} // a valid, unused ticket
+	// whole edits the first section of the good snapshot. If f returns anything but its argument, that value replaces the section, which gives
+	// the format of an earlier feature level.
 	whole := func(f func(*governedSnapshot) any) []byte {
 		var s registersSnapshot
 		rest, err := api.UnmarshalFirst(good, MaxSnapshot, &s)

@@ -107,6 +107,7 @@ func rootsEntry(epoch uint64, generations ...byte) *CommitRoots {
 	return e
 }
 
+// Genesis, collateral, an admission and a key release each return the expected result, and appear in the view.
 func TestResults(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisEntry(t))
@@ -154,12 +155,14 @@ func TestResults(t *testing.T) {
 	}
 }
 
+// An entry that does not fit the state is rejected with a specific error. It changes only the applied index, and does not halt the machine.
 func TestRejections(t *testing.T) {
 	t.Parallel()
 	full := []Entry{genesisEntry(t), collateralEntry(5), admitEntry()}
 	with := func(e *Admit, f func(*Admit)) Entry { f(e); return e }
 	withRelease := func(f func(*Release)) Entry { e := releaseEntry(1); f(e); return e }
 	withPut := func(f func(*PutCollateral)) Entry { e := collateralEntry(6); f(e); return e }
+	// second returns the admission of slot a's second boot, edited by f.
 	second := func(f func(*Admit)) Entry {
 		e := admitEntry()
 		e.Incarnation, e.ServerID = 2, [32]byte{2}

@@ -47,7 +47,7 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	confirmation := func(hash api.ID) *Operate {
 		return operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
 	}
-	other, _ := encodeStateList(t, 5, map[string]byte{"a": 2, "b": 2}) // of two backups
+	other, _ := encodeStateList(t, 5, map[string]byte{"a": 2, "b": 2}) // b's state is from another backup
 	late, lateHash := encodeStateList(t, 4, map[string]byte{"a": 2, "b": 3})
 	expectRejected(t, "no list", m, confirmation(hash), ErrStatement)
 	expectRejected(t, "another list than that of the signers", m, &OperateStates{Operate: *confirmation(hash), States: other}, ErrStatement)

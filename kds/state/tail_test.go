@@ -13,6 +13,7 @@ func TestTail(t *testing.T) {
 		m.data.log = frontier{size: size, lastLeaf: [32]byte{byte(size), byte(size >> 8)}}
 		m.updateTail(before, nil)
 	}
+	// want checks that Leaves(from) returns n leaves, beginning at the index first.
 	want := func(from, first uint64, n int) {
 		t.Helper()
 		got, leaves := m.Leaves(from)

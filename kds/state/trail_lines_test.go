@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// Snapshots hold copies of a lineQueue. After random pushes and drops, every earlier copy must still have its original lines in order.
 func TestLineQueueKeepsItsOrderAndItsOlderCopies(t *testing.T) {
 	t.Parallel()
 	type version struct {

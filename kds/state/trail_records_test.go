@@ -14,7 +14,8 @@ import (
 
 var exampleValues = knownValues{[]byte("cluster"), []byte("policy"), []byte("build")}
 
-// Archives store this format, so it must not change.
+// A short record omits the three known values. For each, it has a two-byte length and the bytes that precede the value, or 0xffff if the value
+// is absent. The rest of the record follows. Archives store this format, so it must not change.
 func TestFormatOfShortRecords(t *testing.T) {
 	t.Parallel()
 	for record, short := range map[string]string{

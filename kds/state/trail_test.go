@@ -44,7 +44,9 @@ func addLines(t *testing.T, m *Machine, p *Policy, records ...string) {
 	}
 }
 
-// expectTrail reads from a cursor to the end, and returns the new cursor. A line is written as its number and its record.
+// expectTrail reads the audit trail of acme/orders from a cursor to the end, compares it with want, and returns the new cursor. In want, "2b"
+// is line 2 with the record "b". Gaps read "evicted:FIRST-LAST", "before_trail", and "loss:EPOCH" or "recovery:EPOCH" for a recovery with or
+// without accepted loss.
 func expectTrail(t *testing.T, m *Machine, cursor api.AuditCursor, want string) api.AuditCursor {
 	t.Helper()
 	var got []string
@@ -103,7 +105,8 @@ func TestTrailHasOnlyAcceptedReleases(t *testing.T) {
 	}
 }
 
-// A host could delay a decision from before the level rose, in order to obtain a key without a line.
+// From LevelAudit on, a key release under a policy is rejected without an audit record. Otherwise a host could delay an entry from before the
+// level rose, and obtain a key that the audit trail does not show.
 func TestNoReleaseWithoutALineFromTheLevelOn(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicyAt(t, LevelAudit-1)
@@ -147,7 +150,8 @@ func TestMalformedAuditedReleases(t *testing.T) {
 	}
 }
 
-// A recovery with loss uses the numbers 3 and 4 again. A reader who has seen the lost lines must still get the new ones.
+// A recovery loses lines 3 and 4 of the audit trail, and the new epoch reuses their numbers. A reader whose cursor is past the lost lines must
+// still get the new ones, and must be told of the loss.
 func TestCursorLosesNoLineInARecovery(t *testing.T) {
 	t.Parallel()
 	old := machineWithPolicy(t)
@@ -184,6 +188,7 @@ func TestCursorLosesNoLineInARecovery(t *testing.T) {
 	expectTrail(t, m, current, "")
 }
 
+// A cluster is recovered from a state that predates the audit trail. A reader with a cursor from the lost trail gets all new lines.
 func TestRestoreOfAStateFromBeforeTheTrail(t *testing.T) {
 	t.Parallel()
 	old := machineWithPolicyAt(t, LevelAudit-1)
@@ -197,6 +202,7 @@ func TestRestoreOfAStateFromBeforeTheTrail(t *testing.T) {
 	expectTrail(t, restoreCopy(t, m), fromStart, "before_trail loss:2 1x 2y")
 }
 
+// One policy fills the capacity for audit trails. Only its own oldest lines are evicted, and all nodes evict the same ones.
 func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -235,6 +241,7 @@ func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
 	}
 }
 
+// Eviction compares whole teams. A team with 100 policies of one line each loses lines before a team with one policy of 40 lines.
 func TestTeamGainsNoTrailSpaceFromMorePolicies(t *testing.T) {
 	t.Parallel()
 	var s trails

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// counterEntry returns a statement about a key counter, signed by enough approvers.
+// counterEntry returns a statement about a key counter, signed by enough approvers. generation names a rotation's root, or is 0 for the
+// default.
 func counterEntry(t *testing.T, m *Machine, kind govern.Kind, counter, generation uint64) *Govern {
 	return approvedBy(t, nextPolicyStatement(t, m, kind, func(s *govern.Statement) { s.Counter, s.Generation = counter, generation }), alice, bob)
 }
@@ -34,6 +35,8 @@ func fromItsSnapshot(t *testing.T, m *Machine) *Machine {
 	return again
 }
 
+// Approvers can disable key versions that are neither retired nor the newest, and enable them again. The steps begin with four versions, of
+// which the first is retired.
 func TestDisableAndEnable(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
@@ -43,8 +46,8 @@ func TestDisableAndEnable(t *testing.T) {
 	mustApply(t, m, counterEntry(t, m, govern.RetireKeys, 1, 0))
 	for _, step := range []struct {
 		kind              govern.Kind
-		counter, disabled uint64
-		refusal           string
+		counter, disabled uint64 // the statement's counter, and the highest disabled counter afterwards (0 for none)
+		refusal           string // part of the expected error, or empty for success
 	}{
 		{govern.EnableKeys, 0, 0, "no version of acme/orders is disabled"},
 		{govern.DisableKeys, 1, 0, "retired already"},
@@ -72,6 +75,7 @@ func TestDisableAndEnable(t *testing.T) {
 	}
 }
 
+// The state records a refused request for a disabled key, and a workload's offer to hand keys over. Both survive a snapshot and a recovery.
 func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
@@ -113,6 +117,7 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 func TestRootsOfCounters(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
+	// want checks the root generation of each key counter, beginning with counter 1.
 	want := func(when string, roots ...uint64) {
 		t.Helper()
 		var got []uint64
@@ -169,7 +174,8 @@ func confirmPolicyRegisters(t *testing.T, m *Machine) {
 	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
 }
 
-// All archives are last night's copies, so the recovery sees no loss, and refuses --accept-lost-entries.
+// All archives are last night's copies, so a recovery loses a rotation without detecting any loss. The approvers rotate again, and must then
+// be able to give that counter its original root.
 func TestRotationThatIsLostWithoutNoticeCanBeRepaired(t *testing.T) {
 	m := machineWithPolicy(t)
 	lastNight := restoreCopy(t, m)
@@ -183,7 +189,8 @@ func TestRotationThatIsLostWithoutNoticeCanBeRepaired(t *testing.T) {
 	}
 }
 
-// recovery.md, "Repair after lost entries": sign lost handovers again, and confirm last.
+// After lost entries, the recovery guide tells approvers to sign lost handovers again, and to confirm last (recovery.md, "Repair after lost
+// entries"). A workload must therefore be able to offer its keys while the policy is still unconfirmed.
 func TestLostOfferCanBeMadeAgainBeforeTheConfirmation(t *testing.T) {
 	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
 	got := applyProgramHold(t, m, "db", &Hold{Generation: 2, Counter: 1, Wrapped: wrappedKeys("raw/32")}, &Hold{}) // as Name.HandOver
@@ -192,6 +199,7 @@ func TestLostOfferCanBeMadeAgainBeforeTheConfirmation(t *testing.T) {
 	}
 }
 
+// After a loss, the approvers rotate to the new root explicitly. The next ordinary rotation must not return to the older root.
 func TestRotationStaysOnARootThatApproversChose(t *testing.T) {
 	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
 	confirmPolicyRegisters(t, m)
@@ -288,6 +296,8 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 	}
 }
 
+// After a loss, a name without a hold may have lost it, so it gets the oldest key version. It gets the newest only once the approvers have
+// moved build:lost, the holder that stands for all workloads whose entries may be lost.
 func TestNewNamesAfterALoss(t *testing.T) {
 	t.Parallel()
 	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
@@ -300,7 +310,8 @@ func TestNewNamesAfterALoss(t *testing.T) {
 	}
 }
 
-// The approvers end build:lost, and by mistake move the pin of a project in the same statement.
+// Approvers may change the key version of a function project only after a loss, or to undo such a change. Here they change it from 1 to 3 by
+// mistake, in the statement that ends the loss by moving build:lost. They can still return it to 1, but make no other change.
 func TestMoveOfAProjectKeyCanBeUndone(t *testing.T) {
 	t.Parallel()
 	const pin = "program:functions/project/p"
