@@ -22,6 +22,7 @@ func testKey(t testing.TB) secret.Key {
 	return k
 }
 
+// openAll decrypts every record that n has archived, including those that it has since dropped.
 func openAll(t *testing.T, n *testNode) []Record {
 	t.Helper()
 	o, err := NewOpener(n.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: n.id})
@@ -39,6 +40,8 @@ func openAll(t *testing.T, n *testNode) []Record {
 	return out
 }
 
+// Every server archives an applied entry, and only in encrypted form. Records do not open if they are modified, reordered, skipped or
+// repeated, or if the reader expects another server, cluster, epoch or key.
 func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -169,7 +172,7 @@ func TestNoVoteLeavesABrokenDisk(t *testing.T) {
 	})
 }
 
-// Two histories sealed under one key at the same positions do not mix.
+// Two archives are encrypted with the same key. A record of one does not open at the same position of the other.
 func TestForkedChainsDoNotMix(t *testing.T) {
 	key, chain := testKey(t), Chain{ClusterID: [32]byte{1}, Server: ServerID{1}}
 	var forks [2][][]byte

@@ -98,7 +98,7 @@ func TestStoreOnEachArchive(t *testing.T) {
 	}
 }
 
-// readCommands opens an archive and returns the commands in it.
+// readCommands opens an archive and returns the commands in it. If touch is not nil, it may corrupt each record first.
 func readCommands(key secret.Key, chain raftstore.Chain, records iter.Seq2[[]byte, error], touch func(int, []byte)) (out [][]byte, err error) {
 	o, err := raftstore.NewOpener(key, chain)
 	if err != nil {

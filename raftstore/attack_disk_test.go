@@ -69,6 +69,7 @@ func attackByReboot(t *testing.T, disk func(b *testNode) [][]byte) {
 	}
 }
 
+// The host reboots a follower on a copy of its disk from before an acknowledged write. The write must survive.
 func TestOursOldDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		attackByReboot(t, func(b *testNode) [][]byte { return b.archive.allRecords() })
@@ -76,6 +77,7 @@ func TestOursOldDisk(t *testing.T) {
 	})
 }
 
+// The host reboots a follower on an empty disk, so that it forgets an acknowledged write. The write must survive.
 func TestOursWipedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		attackByReboot(t, func(*testNode) [][]byte { return nil })
@@ -83,6 +85,8 @@ func TestOursWipedNode(t *testing.T) {
 	})
 }
 
+// The host starts a clone of b from a copy of its disk, to form two quorums: a with b, and the clone with c. The clone has a new identity
+// and no vote, so only the first pair commits.
 func TestOursClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -138,6 +142,7 @@ func openCommands(t *testing.T, n *testNode, epoch uint64, records [][]byte) (li
 	return list, head, nil
 }
 
+// The host presents one server's archive as another's. Not even its first record opens.
 func TestOursSwappedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, other, _ := archiveThreeEntries(t)
@@ -148,6 +153,7 @@ func TestOursSwappedArchive(t *testing.T) {
 	})
 }
 
+// The host swaps two records of an archive. Reading fails at the first of them.
 func TestOursReorderedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, records := archiveThreeEntries(t)
@@ -160,6 +166,7 @@ func TestOursReorderedArchive(t *testing.T) {
 	})
 }
 
+// The host replaces a record with the one at the same position of another server's archive. Reading fails at that record.
 func TestOursMixedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, other, records := archiveThreeEntries(t)
@@ -173,6 +180,8 @@ func TestOursMixedArchive(t *testing.T) {
 	})
 }
 
+// The host removes an archive's last record. The rest still opens, so the only sign of the loss is a lower Head. A recovery needs
+// evidence from outside the archive to detect it.
 func TestOursTruncatedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, records := archiveThreeEntries(t)
@@ -191,6 +200,7 @@ func TestOursTruncatedArchive(t *testing.T) {
 	})
 }
 
+// The host flips a bit of an archived snapshot. Reading fails at the modified record.
 func TestOursEditedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, _ := archiveThreeEntries(t)

@@ -69,6 +69,8 @@ func mustMarshal(t *testing.T, v any) []byte {
 	return b
 }
 
+// A member sends requests for a higher term, with a header that names the leader, lacks an id, or has an old protocol version. The victim
+// refuses them and keeps its term.
 func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -98,8 +100,8 @@ func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 	})
 }
 
-// The attack: a follower holds entry 3 that no majority has; a message that
-// matches only up to entry 2 claims that everything up to 100 is committed.
+// The attack: a follower holds entry 3, which no quorum has. A request that matches only up to entry 2 claims that everything up to 100
+// is committed. The follower must commit entry 2, but not entry 3.
 func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().startNode(t, "victim")
@@ -198,7 +200,7 @@ func TestOversizedFrameEndsTheConnection(t *testing.T) {
 		for _, head := range [][]byte{
 			append(binary.BigEndian.AppendUint32(nil, 0xffffffff), byte(frameAppend)),
 			append(binary.BigEndian.AppendUint32(nil, maxSmallFrame+1), byte(frameVote)),
-			append(binary.BigEndian.AppendUint32(nil, 1), 200),
+			append(binary.BigEndian.AppendUint32(nil, 1), 200), // an unknown frame type
 		} {
 			c := dialAs(nodes[0], nodes[1].id)
 			c.SetDeadline(time.Now().Add(5 * time.Second))
@@ -212,7 +214,7 @@ func TestOversizedFrameEndsTheConnection(t *testing.T) {
 	})
 }
 
-// errTimeout returns err if it is a timeout, and a different error otherwise.
+// errTimeout returns err if it is a timeout, and a different error otherwise. So errTimeout(err) == err tests for a timeout.
 func errTimeout(err error) error {
 	if ne, ok := errors.AsType[net.Error](err); ok && ne.Timeout() {
 		return err
@@ -233,6 +235,7 @@ func TestChannelsWithInvalidPeerIDAreRefused(t *testing.T) {
 	})
 }
 
+// When a peer opens more than maxInboundPerPeer connections, the server closes the least recently used ones.
 func TestConnectionsOfOnePeerAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().startCluster(t, "a")[0]
@@ -274,6 +277,7 @@ func TestConnectionsOfOnePeerAreBounded(t *testing.T) {
 	})
 }
 
+// The stable store enforces Raft's rules itself. It refuses a vote in an old term, and a second vote or a lower term stops it.
 func TestTermNeverFallsAndOneVotePerTerm(t *testing.T) {
 	newStable := func() *stableStore {
 		n := &memArchive{}
@@ -323,6 +327,7 @@ func TestTermNeverFallsAndOneVotePerTerm(t *testing.T) {
 	})
 }
 
+// FuzzDecode checks that the messages that the decoders accept are within their limits, consistent, and from the channel's peer.
 func FuzzDecode(f *testing.F) {
 	peer := ServerID{1}
 	h := makeHeader(peer, "a:1")

@@ -17,6 +17,7 @@ var longTimeouts = Timeouts{Heartbeat: 5 * time.Second, Election: 5 * time.Secon
 // The attack: the host withholds the acknowledgements of a leader's entries, so clients give up and retry. The abandoned
 // entries stay in the log, and the leader must bound their number and size.
 func TestUncommittedLogIsBounded(t *testing.T) {
+	// size is the length of each entry, and fits is the number of such entries that reaches the limit.
 	for name, c := range map[string]struct{ size, fits int }{
 		"entries": {1, maxUncommitted}, "bytes": {MaxEntry, maxUncommittedBytes / MaxEntry},
 	} {
@@ -35,7 +36,7 @@ func TestUncommittedLogIsBounded(t *testing.T) {
 				release := net.holdReplies(t, a.id)
 				var busy, gaveUp atomic.Int64
 				entry := bytes.Repeat([]byte{1}, c.size)
-				for range 2 * c.fits / 64 { // one wave after the other, all of which give up
+				for range 2 * c.fits / 64 { // proposes twice the limit, in waves of 64 clients that then cancel
 					ctx, cancel := context.WithCancel(t.Context())
 					var clients sync.WaitGroup
 					for range 64 {

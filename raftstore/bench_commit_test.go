@@ -35,10 +35,10 @@ func runInTurns(b *testing.B, callers int, list []*series) {
 	}
 }
 
-// BenchmarkCommit commits entries of 100 bytes on three servers in one process, on one disk and over loopback TCP, in
-// turns. Ours seals and chains every record, syncs a file, and speaks TLS 1.3 with client certificates; the library
-// keeps plain records in bolt, syncs it, and speaks plain TCP. "memory" is each without a disk: the library's own
-// stores, and ours with an archive that forgets.
+// BenchmarkCommit commits entries of 100 bytes on three servers in one process, on one disk and over loopback TCP. The series take turns.
+// "ours" is this package, which encrypts and chains every record, syncs a file, and uses TLS 1.3 with client certificates. "stock" is
+// hashicorp/raft, which syncs plain records to bolt and uses plain TCP. The "memory" series run without a disk: the library with its
+// in-memory stores, and this package with an archive that discards everything.
 func BenchmarkCommit(b *testing.B) {
 	entry := bytes.Repeat([]byte{1}, 100)
 	ours := startOurCluster(b, 3, benchConfig{timeouts: stockTimeouts})

@@ -18,8 +18,8 @@ import (
 
 const (
 	kvShards  = 1 << 12
-	kvSize    = 16 + 32
-	kvBatch   = 64 // of them in one entry when the state is filled
+	kvSize    = 16 + 32 // a key and a value
+	kvBatch   = 64      // pairs in each log entry of fillState
 	kvEntries = 1_000_000
 )
 
@@ -45,7 +45,7 @@ func (m *kvMachine) Apply(_ uint64, entry []byte) any {
 }
 
 func (m *kvMachine) put(key [16]byte, value [32]byte) {
-	n := binary.BigEndian.Uint64(key[:]) * 0x9e3779b97f4a7c15 >> 52
+	n := binary.BigEndian.Uint64(key[:]) * 0x9e3779b97f4a7c15 >> 52 // a 12-bit hash of the key selects the shard
 	shard := m.shards[n]
 	if shard == nil {
 		shard = &kvShard{m.generation, map[[16]byte][32]byte{}}

@@ -36,7 +36,7 @@ type benchStore struct {
 	id   raftstore.ServerID
 	cert tls.Certificate
 	ln   net.Listener
-	dead atomic.Bool // the power is off: nothing leaves any more, not even a FIN
+	dead atomic.Bool // simulates a power failure: the server sends nothing, not even a FIN
 	mu   sync.Mutex
 	raw  []net.Conn
 }
@@ -170,7 +170,7 @@ func (c powerLossConn) Write(p []byte) (int, error) {
 
 func (c powerLossConn) Close() error {
 	if c.s.dead.Load() {
-		return nil // the peer hears nothing; end closes it
+		return nil // the peer must not notice; shutDown closes the connection later
 	}
 	return c.Conn.Close()
 }
@@ -304,8 +304,8 @@ type series struct {
 	took    []time.Duration
 	elapsed time.Duration
 	failed  int
-	first   error         // of those that failed
-	after   time.Duration // how long the first of those had taken
+	first   error         // the error of the first failed call
+	after   time.Duration // how long that call took
 }
 
 // runTurn runs concurrent callers for the duration d, and records their latencies.

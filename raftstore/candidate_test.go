@@ -62,8 +62,8 @@ func (p *fakeLeader) encodeVoters(others ...byte) []byte {
 	return raft.EncodeConfiguration(c)
 }
 
-// expectNoMinorityLeader fails if the victim leads with its own vote and that of the
-// follower, when its configuration has five voters.
+// expectNoMinorityLeader releases the delayed pre-vote. It fails the test if the victim then leads with two votes although its
+// configuration has five voters.
 func (p *fakeLeader) expectNoMinorityLeader(release chan struct{}) {
 	p.t.Helper()
 	close(release)

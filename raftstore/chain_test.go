@@ -77,7 +77,7 @@ func TestChainContinuesAfterASnapshot(t *testing.T) {
 		if kinds := recordKinds(t, d); kinds[RecordSnapshot] == 0 {
 			t.Fatalf("the new member got no snapshot: %v", kinds)
 		}
-		if err := a.TransferLeadership(t.Context()); err != nil { // a later term behind it
+		if err := a.TransferLeadership(t.Context()); err != nil { // so that the next entry has a later term than the snapshot
 			t.Fatal(err)
 		}
 		all := append(nodes, d)

@@ -155,7 +155,7 @@ func (b *boot) stepAdmission() (string, error) {
 	list, at := b.Members()
 	slots := b.machine.slotOwners()
 	holds := map[int]*Member{} // the admitted boot of a slot, as it is in the configuration
-	var olds, strays []Member
+	var olds, strays []Member  // superseded boots that are still voters, and those that are nonvoters
 	for _, m := range list {
 		boot := w.byID(m.ID)
 		switch {

@@ -26,17 +26,17 @@ type boot struct {
 	disk     *memArchive
 	key      secret.Key
 	dead     atomic.Bool
-	doomed   atomic.Bool // its disk is full: it ends at its next write
+	doomed   atomic.Bool // its disk is full, so it stops at its next write
 	hasRoots atomic.Bool // it was admitted by the cluster and has its secrets
 
-	intended []Member // the configuration that it is proposing; guarded by w.mu
-	until    time.Time
+	intended []Member  // the configuration that it is proposing; guarded by w.mu
+	until    time.Time // survivesLossOf considers intended until this time
 
-	opener  *Opener // reads its archive for the invariant checks
-	opened  int
-	votes   map[uint64]string
-	highest uint64            // term on disk
-	log     map[uint64]uint64 // in its archive: index and term
+	opener  *Opener           // reads its archive for the invariant checks
+	opened  int               // how many records opener has read
+	votes   map[uint64]string // its vote in each term
+	highest uint64            // the latest term in its archive
+	log     map[uint64]uint64 // the term of each index in its archive
 	covers  uint64            // index of the newest snapshot there
 	configs []storedConfig    // the configurations in that log and snapshot, in order
 	reached [3]uint64         // the indexes that checkProgress saw last
@@ -145,7 +145,7 @@ func (w *chaosCluster) openStore(b *boot) {
 	}))
 }
 
-// keepNothing lets b compact its log up to the snapshot.
+// keepNothing makes b's future compactions keep no log entries from before the snapshot.
 func (b *boot) keepNothing() {
 	rc := b.raft.ReloadableConfig()
 	rc.TrailingLogs = 0

@@ -27,7 +27,8 @@ func (s recordSpec) toRecord() Record {
 	return r
 }
 
-// The checker compares consecutive configurations of a log, and skips those that a later leader overwrote.
+// The checker reports consecutive configurations of a log that differ by more than one voter, and skips those that a later leader
+// overwrote. Each record below is {kind, index, term, voters}.
 func TestChaosComparesConfigurations(t *testing.T) {
 	t.Parallel()
 	const (
@@ -109,7 +110,7 @@ func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 			t.Parallel()
 			w := newChaosCluster(t, 1, sound, newCounters())
 			w.leaders = map[uint64]int{1: 0, 2: 1}
-			for _, id := range []byte("ABU") {
+			for _, id := range []byte("ABU") { // A and B were admitted, U was not, and X does not exist
 				b := &boot{w: w}
 				b.hasRoots.Store(id != 'U')
 				w.net.boots[ServerID{id}] = b

@@ -66,6 +66,8 @@ func mayHaveCommitted(err error) bool {
 	return !elsewhere && !errors.Is(err, ErrBusy) && (!errors.Is(err, ErrNoQuorum) || errors.Is(err, ErrOutcomeUnknown))
 }
 
+// writeValue makes one write on b, and adds it to the history unless it certainly failed. With anywhere it uses Submit, which a follower
+// forwards, and otherwise Propose.
 func (w *chaosCluster) writeValue(ctx context.Context, number int, b *boot, c faulttest.Call, limit time.Duration, anywhere bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -93,6 +95,8 @@ func (w *chaosCluster) writeValue(ctx context.Context, number int, b *boot, c fa
 	}
 }
 
+// readValue makes one read on b, and adds it to the history if it succeeds. With anywhere it uses Read, which a follower can serve, and
+// otherwise SafeRead.
 func (w *chaosCluster) readValue(ctx context.Context, number int, b *boot, key string, limit time.Duration, anywhere bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -34,7 +34,7 @@ func (w *chaosCluster) randomMillis(from, to int) time.Duration {
 // fault is an action of the host. Its do returns a function that ends the fault, or nil if it is already over.
 type fault struct {
 	name   string
-	weight int
+	weight int // relative probability in pickFault
 	do     func(w *chaosCluster) (undo func())
 }
 
@@ -120,7 +120,7 @@ var faults = []fault{
 		return nil
 	}},
 	{"clone", 3, func(w *chaosCluster) func() {
-		w.rebootSlot(w.pickTarget().slot) // the one that runs goes on running
+		w.rebootSlot(w.pickTarget().slot) // the existing boot keeps running
 		return nil
 	}},
 	{"the leader alone until another leads", 2, func(w *chaosCluster) func() {
@@ -136,7 +136,7 @@ var faults = []fault{
 				break
 			}
 		}
-		return end // what both sides have said meanwhile arrives now
+		return end // delivers the held messages of both sides
 	}},
 	{"slow disk", 3, func(w *chaosCluster) func() {
 		b := w.pickTarget()
@@ -197,7 +197,7 @@ var faults = []fault{
 				w.startCompaction(o)
 			}
 		}
-		// The snapshot that it gets may come a second time, when it has gone on.
+		// The snapshot that b then receives may be delivered again after b has stored later entries.
 		twice := w.net.addNetworkFault(&networkFault{only: frameSnapshot, again: 0.5, later: w.randomMillis(50, 500), match: func(_, to *boot, _ bool) bool { return to == b }})
 		return func() { end(); time.AfterFunc(time.Second, twice) }
 	}},

@@ -110,7 +110,7 @@ func (w *chaosCluster) checkProgress(b *boot) {
 func (w *chaosCluster) checkAcks(until int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	need := (w.initialSlots-1)/2 + 1 // while a slot changes hands there is one voter less
+	need := (w.initialSlots-1)/2 + 1 // a quorum, with one voter missing while a slot's server is replaced
 	for _, a := range w.acks[w.checkedAcks:until] {
 		if most := w.mostHolders(a); most < need {
 			w.addViolationLocked("the entry %q of index %d was on %d disks only when it was acknowledged", a.text, a.index, most)
@@ -229,7 +229,8 @@ func (w *chaosCluster) checkSnapshot(b *boot, r Record) {
 	}
 }
 
-// checkEntry: one index and term have one content, wherever they are stored.
+// checkEntry checks that entries with the same index and term are identical on all servers, and that their term had a leader. It also
+// records that b has the entry, for checkAcks.
 func (w *chaosCluster) checkEntry(b *boot, r Record) {
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(nil, uint64(r.Type)), r.Data...))
 	p := logPosition{r.Index, r.Term}
@@ -254,8 +255,8 @@ func (w *chaosCluster) checkEntry(b *boot, r Record) {
 	}
 }
 
-// checkConfiguration looks at a configuration that was appended somewhere,
-// whether or not it was committed.
+// checkConfiguration checks a configuration in b's log, committed or not. If b is the first server seen with it, it also checks that all
+// members were admitted, and that no slot has two voters.
 func (w *chaosCluster) checkConfiguration(b *boot, r Record, first bool) {
 	c, err := decodeConfiguration(r.Data)
 	if err != nil {
@@ -331,8 +332,8 @@ func (w *chaosCluster) checkEnd() {
 	}
 }
 
-// mostHolders is how many boots had an entry on disk when it was acknowledged, in
-// the term in which most had it; it needs mu.
+// mostHolders returns how many boots had an entry's index on disk when it was acknowledged. It counts each term separately, and returns
+// the highest count. The caller holds mu.
 func (w *chaosCluster) mostHolders(a ack) (most int) {
 	for t := range w.leaders {
 		have := 0
@@ -346,8 +347,8 @@ func (w *chaosCluster) mostHolders(a ack) (most int) {
 	return most
 }
 
-// checkStep: a configuration differs by one voter at most from the one before
-// it in the same log, so that any majority of one meets any majority of the other.
+// checkStep checks that a configuration differs by at most one voter from the previous one in the same log, so that their quorums
+// overlap.
 func (w *chaosCluster) checkStep(b *boot, index uint64, c raft.Configuration) {
 	voters := votersOf(c)
 	if n := len(b.configs); n > 0 {

@@ -22,8 +22,8 @@ type networkFault struct {
 	block deliveryMode
 	lose  float64       // chance that a message, and all that comes after it on its channel, never arrives
 	reset float64       // chance that the channel ends instead
-	again float64       // chance that a request is delivered a second time,
-	later time.Duration // by then at the latest
+	again float64       // chance that a request is delivered a second time
+	later time.Duration // the longest delay of that second delivery
 	slow  float64       // chance of a delay
 	delay time.Duration
 }

@@ -118,8 +118,8 @@ func (s *stream) write(p []byte) (int, error) {
 	}
 }
 
-// messageSize is the length of the message b begins with, a snapshot with all
-// its pieces being one; 0 when that cannot be said yet.
+// messageSize returns the length of the first message in b. A snapshot and its chunks count as one message. If the message is incomplete,
+// the result is 0 or exceeds len(b).
 func messageSize(b []byte) int {
 	n := frameSize(b)
 	if n == 0 || n > len(b) || frameType(b[4]) != frameSnapshot {
@@ -156,7 +156,7 @@ func (s *stream) sendMessage(message []byte) {
 	}
 	kind := frameType(message[4])
 	f := s.net.decideFate(s, kind)
-	if f.again > 0 && kind <= frameTimeoutNow {
+	if f.again > 0 && kind <= frameTimeoutNow { // only raft's own requests are repeated
 		s.net.stats.countEvent("request delivered again")
 		s.net.replayRequest(s.from, s.to, message, f.again)
 	}
@@ -290,8 +290,7 @@ type chaosAddr struct{}
 func (chaosAddr) Network() string { return "chaos" }
 func (chaosAddr) String() string  { return "chaos" }
 
-// replayConn is the serving end of a channel that brings one message and takes
-// no interest in the answer.
+// replayConn is the server's end of a channel that delivers one request and discards the reply.
 type replayConn struct {
 	chaosConn
 	left   []byte

@@ -50,7 +50,7 @@ type seedResult struct {
 
 func (o *seedResult) failed() bool { return len(o.violations) > 0 }
 
-// runSeed plays one seed in a bubble of its own and checks its history outside.
+// runSeed runs one seed in fake time, and then checks the clients' history for linearizability in real time.
 func runSeed(t *testing.T, seed uint64, p plan, stats *counters) *seedResult {
 	out := &seedResult{seed: seed}
 	synctest.Test(t, func(t *testing.T) {
@@ -212,19 +212,19 @@ func reportSeed(t *testing.T, o *seedResult) {
 // The following test proves that the harness can fail. It disables one safety rule at a time, from the test's side and without
 // changing the store. The harness must find a violation within a given number of seeds.
 
-// mutation takes one rule away.
+// mutation disables one safety rule.
 type mutation int
 
 const (
-	sound               mutation = iota
-	readsByVerifyLeader          // clients trust raft's own count of answers
-	heartbeatFastPath            // heartbeats are answered beside raft's main loop
-	// Every request tells the newest commit index of its leader, and it is not
-	// clamped. Leaders of this library leave it out of heartbeats, so that without
-	// the clamp alone nothing is seen here; a hostile one is in attack_test.go.
+	sound               mutation = iota // no rule is disabled
+	readsByVerifyLeader                 // reads use the library's VerifyLeader instead of SafeRead
+	heartbeatFastPath                   // heartbeats are answered beside raft's main loop
+	// Every append request carries the leader's newest commit index, and the follower does not clamp it to the matched entries. Removing the
+	// clamp alone would show nothing, because the library sends no commit index in heartbeats. attack_test.go tests the clamp against a
+	// hostile leader.
 	commitUnclamped
 	bootsFromOldDisk   // a rebooted machine resumes the identity and log on its disk
-	votesOverASnapshot // a candidate takes entries and snapshots, and goes on being one
+	votesOverASnapshot // a server accepts entries and snapshots while it remains a candidate
 	answersTooEarly    // answers of followers count before the leader has the entry on its disk
 )
 
@@ -243,7 +243,7 @@ func TestChaosSeesWhatIsMissing(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		mutation mutation
-		within   int // seeds
+		within   int // a violation must be found within this many seeds
 		clients  int
 		faults   []fault
 	}{
@@ -341,7 +341,7 @@ func (f *mutant) passRPC(rpc raft.RPC) {
 		return
 	}
 	if heartbeat && f.m == votesOverASnapshot && len(f.appendLock.token) == 1 && f.b.raft.State() == raft.Candidate {
-		rpc.Respond(&raft.AppendEntriesResponse{Term: a.Term, Success: true}, nil) // the one before a snapshot: see installSnapshot
+		rpc.Respond(&raft.AppendEntriesResponse{Term: a.Term, Success: true}, nil) // swallows the heartbeat that installSnapshot sends first
 		return
 	}
 	select {

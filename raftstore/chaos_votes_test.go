@@ -146,8 +146,8 @@ func (w *chaosCluster) voteFirst() func() {
 	return func() { voter.disk.delaySyncs(0) }
 }
 
-// growCluster opens two slots more, if this cluster grows and has not yet, and waits
-// until the leader has voters in them.
+// growCluster adds two slots, and reports whether the leader gets voters in them in time. It does nothing if this cluster may not grow,
+// or has already grown.
 func (w *chaosCluster) growCluster(leader *boot) bool {
 	if !w.grows || w.slotCount() > w.initialSlots {
 		return false

@@ -151,6 +151,8 @@ func TestFullConfiguration(t *testing.T) {
 	})
 }
 
+// A removal must name the index of the current configuration. The removed server then loses its connections, receives no entries, cannot
+// disrupt the leader, and cannot be added again.
 func TestRemovedServerIsOutForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -239,6 +241,7 @@ func TestLeadershipTransfer(t *testing.T) {
 	})
 }
 
+// If Apply panics, the process survives, but the store refuses all further proposals and reads with ErrHalted.
 func TestPanickingEntryHaltsButLives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().startCluster(t, "a")[0]

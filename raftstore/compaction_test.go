@@ -33,11 +33,11 @@ func TestLargeSnapshotsWaitForLogGrowth(t *testing.T) {
 		if large == small || size < largeState {
 			t.Fatalf("a snapshot at %d with %d bytes, after one at %d", large, size, small)
 		}
-		grow(many, 1)
+		grow(many, 1) // many entries, but far fewer bytes than the state
 		if now := a.snaps.newestIndex(); now != large {
 			t.Errorf("another snapshot at %d, after that at %d", now, large)
 		}
-		grow(200, largeState/100)
+		grow(200, largeState/100) // twice largeState in bytes
 		if now := a.snaps.newestIndex(); now == large {
 			t.Error("no snapshot, although the log has grown by more than the state")
 		}

@@ -19,8 +19,8 @@ import (
 func TestFailoverBetweenRegions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		oneWay time.Duration
-		scale  uint8
+		oneWay time.Duration // the network's latency
+		scale  uint8         // Timeouts.Scale
 	}{{0, 1}, {30 * time.Millisecond, 1}, {75 * time.Millisecond, 1}, {150 * time.Millisecond, 1}, {600 * time.Millisecond, 4}} {
 		t.Run(fmt.Sprint(c.oneWay), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -80,6 +80,7 @@ func (c *lineCounter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// If round trips are consistently too slow for the timeouts, the transport logs one warning that mentions timeout_scale.
 func TestLongRoundTripsAreLogged(t *testing.T) {
 	for _, c := range []struct {
 		name        string
@@ -131,6 +132,7 @@ func TestACallWaitsForALeader(t *testing.T) {
 	})
 }
 
+// Two servers ask each other for a pre-vote at the same time. Only the one with the lower id gets it, which avoids a split vote.
 func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -143,7 +145,7 @@ func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 		var delay atomic.Int64
 		net.dropRequests(func(_, _ ServerID, request []byte) bool {
 			time.Sleep(time.Duration(delay.Load()))
-			return len(request) < 5 || frameType(request[4]) != framePreVote // so nobody leads
+			return len(request) < 5 || frameType(request[4]) != framePreVote // only pre-votes pass, so no server leads
 		})
 		defer time.Sleep(time.Minute) // for the requests that are under way
 		defer net.dropRequests(nil)

@@ -6,7 +6,8 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// A trimmed archive begins with a checkpoint, so that record needs the mark as the first one does.
+// The first record of an archive carries a mark that identifies its epoch to a holder of the mark key. A trimmed archive begins with a
+// checkpoint, so checkpoints carry the mark too. Other records do not.
 func TestRecordsThatBeginAnArchiveAreMarked(t *testing.T) {
 	random := func() secret.Key {
 		key, err := secret.Random(ArchiveKeySize)

@@ -45,7 +45,7 @@ func TestOnlyMembersForwardOrGetAReadIndex(t *testing.T) {
 				c.Close()
 			}
 		}
-		// A member that speaks in another's name.
+		// The leader also refuses a member's frame if it is malformed or has another member's header.
 		for name, payload := range map[string][]byte{
 			"another's header": mustMarshal(t, &wireForward{Header: makeHeader(nodes[2].id, nodes[2].addr), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
 			"no entries":       mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 1}),
@@ -62,7 +62,7 @@ func TestOnlyMembersForwardOrGetAReadIndex(t *testing.T) {
 			}
 			c.Close()
 		}
-		// The removed server itself is told nothing and answers nobody.
+		// Submit and Read fail on the removed server itself.
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if _, _, err := d.Submit(ctx, []byte("intruder")); err == nil {
@@ -124,7 +124,7 @@ func startScriptedWithLog(t *testing.T, log *slog.Logger) *scriptedFollower {
 	return s
 }
 
-// sendAppend sends entries of term, and what is committed.
+// sendAppend appends entries of the given term to the follower's log, and announces the commit index.
 func (s *scriptedFollower) sendAppend(term, commit uint64, list ...wireEntry) {
 	s.t.Helper()
 	w := wireAppend{Header: makeHeader(s.leaderID, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
@@ -177,6 +177,7 @@ func committedOutcome(index, term uint64) *wireOutcomes {
 // The attack: a leader reports a wrong index or term for a forwarded entry, or sends a malformed reply. The follower returns a
 // result only after it has applied that very entry.
 func TestFollowerVerifiesTheLeadersOutcome(t *testing.T) {
+	// The entry is really committed at index 4 in term 5, so the honest reply would be committedOutcome(4, 5).
 	for name, answer := range map[string]any{
 		"another entry's place":    committedOutcome(3, 5),
 		"the configuration":        committedOutcome(1, 5),
@@ -234,8 +235,8 @@ func TestFollowerVerifiesTheLeadersOutcome(t *testing.T) {
 	})
 }
 
-// The attack: a leader that lost leadership, with a follower that has not heard
-// of it. Both are cut off from a majority that has elected and written.
+// The attack: a deposed leader and one follower are cut off from the other three servers, which have elected a leader and committed a
+// write. Neither of the two knows that yet. Reads and writes through that follower must fail.
 func TestDeposedLeaderAnswersNoFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

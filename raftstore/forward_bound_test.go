@@ -12,6 +12,8 @@ import (
 	"time"
 )
 
+// While the leader's replies are held, a follower accepts proposals up to its limit on their number or total size. The ten beyond the
+// limit get ErrBusy. In the table, size is the length of each entry, and fits is how many are accepted.
 func TestSubmitQueueIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, c := range map[string]struct{ size, fits int }{"entries": {1, maxPending}, "bytes": {MaxEntry, maxPendingBytes / MaxEntry}} {

@@ -43,7 +43,7 @@ func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 	})
 }
 
-// disconnectingLeader is a leader whose host cuts the connection once what it carried is committed.
+// disconnectingLeader commits forwarded proposals, and then closes the follower's connection before it replies.
 type disconnectingLeader struct {
 	localStore
 	t *transport
@@ -65,8 +65,8 @@ func (c disconnectingLeader) proposeFor(peer ServerID, entries [][]byte, fr *for
 	return nil
 }
 
-// The attack: the host cuts the connection after the commit and before the
-// answer. The entry must not be sent again, and nothing is said of it.
+// The attack: the host cuts the connection after the commit and before the reply. Submit must report an unknown outcome, and must not
+// send the entry again.
 func TestAnswerCutOffIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -84,8 +84,8 @@ func TestAnswerCutOffIsUnknown(t *testing.T) {
 	})
 }
 
-// A graceful change of leaders: what no leader has taken is tried with the next
-// one, nothing is sent twice, and clients of followers see no error.
+// Clients submit on all servers during four leadership transfers. Each acknowledged entry is in the log exactly once. The only error
+// allowed is an occasional ErrOutcomeUnknown.
 func TestSubmitsOutliveATransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -132,7 +132,8 @@ func TestSubmitsOutliveATransfer(t *testing.T) {
 	})
 }
 
-// A follower that catches up past its entry by a snapshot never applied it.
+// A follower receives its own forwarded entry only as part of a snapshot. It never applies that entry and so has no result for it, and
+// Submit reports an unknown outcome.
 func TestResultLostToASnapshotIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -140,7 +141,7 @@ func TestResultLostToASnapshotIsUnknown(t *testing.T) {
 		a, b := nodes[0], nodes[1]
 		awaitFollowing(t, b, a)
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		net.dropRequests(func(_, to ServerID, req []byte) bool { // b gets nothing, and what it asks is answered
+		net.dropRequests(func(_, to ServerID, req []byte) bool { // drops requests to b; its own requests still get replies
 			return to == b.id
 		})
 		done := startSubmit(t.Context(), b, "mine")
@@ -197,7 +198,7 @@ func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 	})
 }
 
-// A leader that is known and cannot be reached from here is named: a client may reach it.
+// If a follower knows its leader but cannot dial it, the error names the leader, because the client may be able to reach it.
 func TestUnreachableLeaderIsNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -215,6 +216,7 @@ func TestUnreachableLeaderIsNamed(t *testing.T) {
 	})
 }
 
+// A follower whose state machine has halted returns ErrHalted, and one whose disk has failed returns ErrStopped.
 func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, old := newTestNet(), &olderMachine{}
@@ -299,7 +301,7 @@ func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 	})
 }
 
-// gatedLeader is a leader that answers proposals once its gate is closed.
+// gatedLeader commits forwarded proposals, but delays their outcomes until the test closes the channel gate.
 type gatedLeader struct {
 	localStore
 	gate chan struct{}

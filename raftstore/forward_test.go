@@ -102,7 +102,7 @@ func TestSubmitAndReadOnAnyServer(t *testing.T) {
 	})
 }
 
-// Many submitters at once: frames are shared, and each gets its own result.
+// A thousand concurrent proposals on a follower are batched into few frames, and each caller gets its own entry's result.
 func TestSubmitsShareFrames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

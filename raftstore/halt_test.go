@@ -12,8 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// olderMachine does not understand the entry "new" and halts, as a build does
-// that is older than the one that wrote it.
+// olderMachine halts at the entry "new". It simulates an old build that meets an entry written by a newer one.
 type olderMachine struct {
 	listMachine
 	halted atomic.Bool
@@ -60,7 +59,7 @@ func TestHaltedMachineServesNothingAndHandsOver(t *testing.T) {
 		if !slices.Equal(old.appliedEntries(), []string{"before"}) || !slices.Equal(next.machine.appliedEntries(), []string{"before", "new", "after"}) {
 			t.Errorf("halted: %q, leader: %q", old.appliedEntries(), next.machine.appliedEntries())
 		}
-		// It still votes: with one more gone, the cluster goes on.
+		// The halted server still counts towards the quorum, so the leader can commit after the third server stops.
 		for _, n := range rest {
 			if n != next {
 				n.Shutdown()
@@ -156,7 +155,7 @@ func TestHaltedMachineIsNotRestored(t *testing.T) {
 	})
 }
 
-// fragileMachine panics where it is told to.
+// fragileMachine panics in Snapshot, WriteTo or Restore, if capture, write or restore is set.
 type fragileMachine struct {
 	listMachine
 	capture, write, restore bool

@@ -23,7 +23,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// listMachine keeps every entry; Apply answers with the count.
+// listMachine keeps every entry, and Apply returns how many it has. The entry "panic" makes Apply panic.
 type listMachine struct {
 	mu      sync.Mutex
 	entries []string
@@ -87,8 +87,8 @@ func (m *listMachine) Restore(r io.Reader) error {
 type testNet struct {
 	mu       sync.Mutex
 	nodes    map[ServerID]*testNode
-	down     map[ServerID]bool
-	walls    map[[2]ServerID]bool
+	down     map[ServerID]bool    // set by isolateNode
+	walls    map[[2]ServerID]bool // set by blockDials; the key is {from, to}
 	pipes    faulttest.Pipes[ServerID]
 	timeouts map[string]Timeouts // by name; the default where there is none
 	machines map[string]Machine  // by name; a listMachine where there is none
@@ -96,7 +96,7 @@ type testNet struct {
 	drop     func(from, to ServerID, request []byte) bool
 
 	handshake atomic.Int64 // how long a dial takes
-	age       atomic.Int64 // after which a channel ends; 0: never
+	age       atomic.Int64 // the lifetime of each channel; 0 means unlimited
 }
 
 // testConn is the dialling end of a channel, where the adversary sits.
@@ -116,7 +116,8 @@ func (c *testConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// dropRequests drops the requests that f selects. Each request is one write. A nil f drops none.
+// dropRequests drops the requests for which f returns true. Each request is one write. It replaces the previous filter, so
+// dropRequests(nil) also ends a partition. Tests also use f to count requests, or to delay them by sleeping.
 func (n *testNet) dropRequests(f func(from, to ServerID, request []byte) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -131,7 +132,7 @@ func (n *testNet) holdReplies(t *testing.T, id ServerID) (release func()) {
 	return release
 }
 
-// partitionOff loses all requests between those listed and the rest.
+// partitionOff drops all requests between the listed servers and the rest, until dropRequests is called.
 func (n *testNet) partitionOff(side ...ServerID) {
 	n.dropRequests(func(from, to ServerID, _ []byte) bool {
 		return slices.Contains(side, from) != slices.Contains(side, to)
@@ -257,7 +258,7 @@ func (n *testNet) openNode(t *testing.T, id ServerID, addr string, key secret.Ke
 	return node
 }
 
-// eventually polls by the clock of the bubble.
+// eventually polls a condition in synctest's fake time.
 var eventually = faulttest.Eventually
 
 // expectPending waits until all goroutines block, and fails the test if done has a result.
@@ -302,6 +303,7 @@ func (n *testNet) joinVoter(t *testing.T, leader *testNode, name string) *testNo
 	return node
 }
 
+// leaderOf waits until one of the nodes leads and can serve a read, and returns that node.
 func leaderOf(t *testing.T, nodes ...*testNode) *testNode {
 	t.Helper()
 	var leader *testNode
@@ -332,6 +334,8 @@ func numberedEntries(prefix string, n int) []string {
 	return out
 }
 
+// reloadTrailing returns n's raft configuration, changed to keep only trailing entries after a snapshot. The caller must apply it with
+// ReloadConfig. A small value forces the leader to send a snapshot to a follower that lags.
 func reloadTrailing(n *testNode, trailing uint64) raft.ReloadableConfig {
 	rc := n.raft.ReloadableConfig()
 	rc.TrailingLogs = trailing

@@ -12,8 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Three servers are 150 ms apart. The one with the lowest id has the timeouts of release 0.8.0, as during an update. Raft's timers
-// are random, so the scene is played six times.
+// Three servers are 150 ms apart. As during an update, the one with the lowest id has the timeouts of release 0.8.0, which are shorter
+// than a round trip. It wins ties between pre-votes, but must not keep the cluster without a leader after a short outage. Raft's timers
+// are random, so the test runs six times.
 func TestCandidateWithShortTimeoutsDoesNotBlockElections(t *testing.T) {
 	names := []string{"a", "b", "c"}
 	slices.SortFunc(names, func(a, b string) int {

@@ -50,7 +50,8 @@ func countHeartbeatLoops() int {
 	return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("raft.(*Raft).heartbeat("))
 }
 
-// Raft's calls wait in the transport while nothing happens. They end with the membership of a peer, and with leadership.
+// In an idle cluster, raft's heartbeat goroutines block in the transport. They must still end promptly when their peer is removed, or
+// their server stops leading.
 func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -81,7 +82,7 @@ func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 	})
 }
 
-// After an idle time followers apply an entry, and a new configuration, as soon as they do when there is work.
+// After an idle period, followers still apply a new entry or configuration within about two commit timeouts.
 func TestFollowersOfAnIdleLeaderAreNotLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -118,7 +119,7 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 		waits := make(chan error, 1)
 		_, prev := a.Members()
 		go func() {
-			_, err := a.AddNonvoter(t.Context(), ServerID{1}, "nowhere", prev) // waits for the disk before it goes to anybody
+			_, err := a.AddNonvoter(t.Context(), ServerID{1}, "nowhere", prev) // the leader syncs a configuration before it replicates it
 			waits <- err
 		}()
 		net.dropRequests(func(from, _ ServerID, b []byte) bool {

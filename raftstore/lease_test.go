@@ -102,7 +102,7 @@ func TestRefusedHeartbeatEndsALeader(t *testing.T) {
 			}
 			mustPropose(t, a, "x")
 			time.Sleep(2 * idleAfter)
-			old := a.id // a request may still be under way when a is another one
+			old := a.id // a copy, because the filter may still run after a and b are swapped
 			net.dropRequests(func(_, to ServerID, _ []byte) bool { return to == old })
 			if _, err := b.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 				t.Fatal(err)

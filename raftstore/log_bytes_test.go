@@ -25,6 +25,7 @@ func (discardingBackend) Cut() error              { return nil }
 func (discardingBackend) Drop() error             { return nil }
 func (discardingBackend) Close() error            { return nil }
 
+// 192 MiB of entries are too few to trigger a compaction by their number. Their size must trigger it, and leave at most 128 MiB.
 func TestTheLogIsBoundedInBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const entries, size, most = 3072, 64 << 10, 128 << 20
@@ -47,7 +48,8 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	})
 }
 
-// TestTheLogIsBoundedInBytes waits a minute after each 16 MiB. This writer does not wait: it sends 16 MiB a second, and may be refused.
+// The log also stays within 128 MiB while a writer sends 16 MiB a second, without the pauses of TestTheLogIsBoundedInBytes. The writer
+// may get ErrBusy.
 func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {

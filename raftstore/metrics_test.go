@@ -119,6 +119,8 @@ func (l *lines) countContaining(parts ...string) (n int) {
 	return n
 }
 
+// A server logs each change of leader and configuration, with "v:" for voters and "n:" for nonvoters. It logs repeated refusals of one
+// peer only once, but counts them all.
 func TestLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{}

@@ -15,8 +15,8 @@ func TestErrorsDistinguishUnknownOutcomes(t *testing.T) {
 		for name, c := range map[string]struct {
 			before func(*testing.T, *testNet, *testNode) // what happens to the leader
 			entry  string
-			also   error
-			open   bool
+			also   error // the error that the call must return
+			open   bool  // whether that error must also match ErrOutcomeUnknown
 		}{
 			"stopped before": {func(_ *testing.T, _ *testNet, a *testNode) { a.Shutdown() }, "x", ErrStopped, false},
 			"broken before": {func(t *testing.T, _ *testNet, a *testNode) {
@@ -53,7 +53,7 @@ func TestErrorsDistinguishUnknownOutcomes(t *testing.T) {
 func TestFollowerErrorsDistinguishUnknownOutcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(n *testNode)
-		also error
+		also error // the error expected together with ErrOutcomeUnknown
 	}{
 		"stops": {func(n *testNode) { n.Shutdown() }, ErrNoQuorum},
 		"halts": {func(n *testNode) { n.fsm.haltMachine("the test says so") }, ErrHalted},

@@ -69,7 +69,7 @@ func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelin
 		c.Timeouts = Timeouts{Heartbeat: time.Second, Election: time.Second, Lease: time.Second}
 		c.Dialer, c.Archive = farDialer{testDialer{n, c.ID}, way}, disk
 	})
-	if !pipelined {
+	if !pipelined { // a backoff that outlasts the test keeps the node from opening pipelines
 		never := peerBackoff{until: time.Now().Add(1000 * time.Hour)}
 		node.trans.backoff.broken = map[ServerID]peerBackoff{}
 		for _, peer := range []string{"a", "b", "c"} {

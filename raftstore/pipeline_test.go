@@ -126,8 +126,8 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 	})
 }
 
-// A fault of any kind ends the pipeline and reaches raft as the failure of its
-// next request, never as an answer: raft counts one as a contact.
+// Any fault closes the pipeline, and makes raft's next request fail. It must never reach raft as a reply, because raft counts every reply
+// as contact with the peer.
 func TestPipelineFaultsAreNeverAnswers(t *testing.T) {
 	for name, fault := range map[string]func(x *testPipeline){
 		"closed":  func(x *testPipeline) { x.conn.Close() },
@@ -209,7 +209,7 @@ func TestPipelineIsBounded(t *testing.T) {
 	})
 }
 
-// A peer that breaks every pipeline at once is not dialled for each.
+// If pipelines to a peer keep failing, the transport backs off instead of dialling each time that raft asks for one.
 func TestBrokenPipelinesAreNotReopenedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := newTransport(ServerID{1}, "a:1", failingDialer{}, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
@@ -231,8 +231,7 @@ func TestBrokenPipelinesAreNotReopenedAtOnce(t *testing.T) {
 	})
 }
 
-// Entries follow each other without waiting for answers, and are committed by
-// the answers alone.
+// The leader sends further entries without waiting for replies, but commits none until the replies arrive.
 func TestEntriesArePipelined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -278,6 +277,7 @@ func TestEntriesArePipelined(t *testing.T) {
 	})
 }
 
+// On the leader, Progress reports the last index that each current peer has acknowledged. On other servers it is empty.
 func TestProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

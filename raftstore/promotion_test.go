@@ -37,7 +37,8 @@ func afterNextDispatch(t *testing.T, run func()) {
 	t.Cleanup(func() { install(&raftmetrics.BlackholeSink{}) })
 }
 
-// The new voter acknowledges its promotion before the leader counts it as a voter, and the quorum depends on it.
+// The new voter acknowledges its promotion before the leader counts it as a voter, and the quorum depends on that acknowledgement. The
+// promotion must still commit, even if the caller of AddVoter gives up.
 func TestPromotionCommitsAfterEarlyAcknowledgement(t *testing.T) {
 	const leaderPause = 100 * time.Millisecond
 	for _, tc := range []struct {

@@ -80,8 +80,8 @@ func TestReadsShareARound(t *testing.T) {
 	})
 }
 
-// The attack: a leader alone with a nonvoter. The library counts the nonvoter's
-// answer towards the majority of voters.
+// The attack: a leader can reach only a nonvoter. The library's VerifyLeader counts the nonvoter's reply towards the quorum and succeeds.
+// SafeRead must refuse.
 func TestNonvoterAcksDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -108,9 +108,9 @@ func TestNonvoterAcksDoNotCount(t *testing.T) {
 	})
 }
 
-// The attack: the answers to heartbeats are held back until the others, whose
-// clocks run faster, have elected another leader and acknowledged a write. Then
-// the old leader is asked, and the old answers are let through.
+// The attack: the host holds the replies to a leader's heartbeats until the others, whose clocks run faster, have elected another leader
+// and acknowledged a write. It then starts a read on the old leader and delivers the old replies. The library's VerifyLeader accepts
+// them. SafeRead must refuse.
 func TestAcksOfOlderRequestsDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -147,8 +147,8 @@ func TestAcksOfOlderRequestsDoNotCount(t *testing.T) {
 	})
 }
 
-// The attack: a leader that is taking itself out counts itself, and with one of
-// the two that remain it has a majority by the library's count.
+// The attack: a leader is removing itself, and reaches only one of the two remaining voters. The library's VerifyLeader still counts the
+// leader, and so finds a quorum. SafeRead must refuse.
 func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -157,7 +157,7 @@ func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 		net.isolateNode(nodes[2].id)
 		synctest.Wait()
 		_, prev := a.Members()
-		// The library counts answers by the old voters until it has the new ones: b's would commit the change.
+		// Hold b's reply until the library has switched to the new voters. Counted among the old ones, it would commit the change.
 		release := net.holdReplies(t, a.id)
 		f := a.raft.RemoveServer(a.id.raftID(), prev, 0)
 		synctest.Wait()
@@ -233,7 +233,7 @@ func TestNewLeaderCommitsBeforeItReads(t *testing.T) {
 	})
 }
 
-// slowMachine applies when told to.
+// slowMachine blocks in Apply until the test closes the channel gate.
 type slowMachine struct {
 	listMachine
 	gate chan struct{}
@@ -301,6 +301,8 @@ func TestShutdownEndsReads(t *testing.T) {
 	})
 }
 
+// Server a confirms its leadership of term 7. A peer's acknowledgement counts only if the peer is a voter, the term is 7, and the request
+// was sent during the round. Server a counts itself if it is a voter. In conf, each letter is one server.
 func TestAcks(t *testing.T) {
 	id := func(b byte) raft.ServerID { return ServerID{b}.raftID() }
 	conf := func(voters, nonvoters string) (c raft.Configuration) {
@@ -320,7 +322,7 @@ func TestAcks(t *testing.T) {
 	for name, c := range map[string]struct {
 		conf raft.Configuration
 		acks []ack
-		want bool
+		want bool // whether the round has a quorum
 	}{
 		"alone":                       {conf("a", ""), nil, true},
 		"nobody answers":              {conf("abc", ""), nil, false},
@@ -417,7 +419,7 @@ func BenchmarkRead(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if _, err := leader.AddVoter(b.Context(), id, "a", index); err != nil { // it answers within the limit of that call
+		if _, err := leader.AddVoter(b.Context(), id, "a", index); err != nil { // AddVoter's own timeout gives the nonvoter time to respond
 			b.Fatal(err)
 		}
 	}

@@ -77,7 +77,7 @@ func TestLateSnapshotUndoesNothing(t *testing.T) {
 					t.Fatal("the entries were refused")
 				}
 				synctest.Wait()
-				for _, index := range []uint64{5, 4, 6} {
+				for _, index := range []uint64{5, 4, 6} { // all are already covered; indexes 4 and 5 have term 2, and index 6 has term 3
 					if rep := p.sendSnapshot(3, index, 2+index/6, "a", "b"); !rep.OK || rep.Term != 3 {
 						t.Fatalf("the snapshot of %d: %+v; what it holds is here", index, rep)
 					}
@@ -102,10 +102,10 @@ func TestLateSnapshotUndoesNothing(t *testing.T) {
 	}
 }
 
-// A snapshot takes the place of entries that were never committed. The library
-// goes on believing in the last one of them and would refuse its leader for ever.
+// A snapshot replaces entries that were never committed. The library still remembers the last of them, and would refuse the leader's
+// further entries forever. The follower must accept them, and a recovery must not find the replaced ones.
 func TestSnapshotReplacesDivergentLog(t *testing.T) {
-	for _, last := range []uint64{4, 5, 6, 9} { // of the entries that were never committed; the snapshot ends at 5
+	for _, last := range []uint64{4, 5, 6, 9} { // the last uncommitted index; the snapshot ends at 5
 		t.Run(fmt.Sprint("up to ", last), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newFakeLeader(t)
@@ -186,9 +186,9 @@ func newFakeLeaderWithEntries(t *testing.T) *fakeLeader {
 	return p
 }
 
-// The attack: the host stops the thread that has just stored a snapshot of this
-// server and is about to tell raft so, until a newer one of the leader has been
-// installed. Raft would take the older one for its last.
+// The attack: the host pauses the thread that has stored a local snapshot, just before it tells raft. If a newer snapshot from the leader
+// were installed meanwhile, raft would then record the older one as its latest. So the installation must wait, while entries are still
+// accepted.
 func TestInstallWaitsUntilLocalSnapshotIsRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeaderWithEntries(t)
@@ -216,7 +216,7 @@ func TestInstallWaitsUntilLocalSnapshotIsRecorded(t *testing.T) {
 	})
 }
 
-// A follower whose log is empty behind a snapshot has nothing new to write into another one.
+// A follower that has received a snapshot and no entries since takes no snapshot of its own.
 func TestIdleFollowerTakesNoSnapshots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
@@ -250,7 +250,7 @@ func TestArchiveOmitsEntriesSupersededBySnapshot(t *testing.T) {
 		if rep := p.sendAppend(wireAppend{Term: 5, Entries: old}); !rep.OK {
 			t.Fatal("the entries were refused")
 		}
-		if rep := p.sendSnapshot(6, 5, 4, "a", "b"); !rep.OK { // its next entry is of term 6, and not in it
+		if rep := p.sendSnapshot(6, 5, 4, "a", "b"); !rep.OK { // from the leader of term 6; it ends at index 5 of term 4
 			t.Fatal("the snapshot was refused")
 		}
 		begun := false
@@ -266,9 +266,8 @@ func TestArchiveOmitsEntriesSupersededBySnapshot(t *testing.T) {
 	})
 }
 
-// The attack: a snapshot of a leader that has died meanwhile reaches a server
-// that is a candidate by now. The library takes the dead one for its leader,
-// goes on being a candidate, and refuses every other candidate.
+// The attack: a delayed snapshot from a dead leader reaches a server that has become a candidate. The library would record the sender as
+// its leader, remain a candidate, and refuse all other candidates. The server must still grant votes.
 func TestSnapshotOfADeadLeaderDoesNotBlockVoting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)

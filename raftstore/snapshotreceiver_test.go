@@ -75,7 +75,7 @@ func TestSnapshotsAreReceivedWithoutCopying(t *testing.T) {
 	if !errors.Is(err, ErrPeer) || stream.Len() > 0 {
 		t.Fatalf("a snapshot without its last chunk: %v, %d bytes are unread", err, stream.Len())
 	}
-	if took := after.TotalAlloc - before.TotalAlloc; took > 3*chunks*chunkSize { // twice under the race detector, and seven times where a slice grows
+	if took := after.TotalAlloc - before.TotalAlloc; took > 3*chunks*chunkSize { // the factor is 2 under the race detector, and 7 with a growing slice
 		t.Errorf("receiving %d bytes allocated %d, want at most three times as much", chunks*chunkSize, took)
 	}
 }

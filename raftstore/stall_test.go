@@ -23,7 +23,7 @@ func startStalledLeader(t *testing.T, names ...string) (leader *testNode, releas
 	answer := disk.blockSyncs()
 	waits := []<-chan submitResult{startSubmit(t.Context(), leader, "waits for the disk")}
 	synctest.Wait()
-	if len(names) > 1 { // the disk alone keeps the first entry waiting, and raft with the next one
+	if len(names) > 1 { // with followers, raft's main loop blocks only at the second entry
 		waits = append(waits, startSubmit(t.Context(), leader, "waits for raft"))
 		synctest.Wait()
 	}
@@ -78,12 +78,12 @@ func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 	})
 }
 
-// A leader's heartbeats go on while its raft waits for the disk, and so do the proofs that it leads: no read waits for raft.
+// While raft's main loop waits for the disk, the leader's heartbeats continue and confirm its leadership, so reads succeed.
 func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		a, release := startStalledLeader(t, "a", "b", "c")
-		for i := range 200 { // raft's queue of them is shorter
+		for i := range 200 { // more reads than raft's verification queue can hold
 			start := time.Now()
 			if err := a.SafeRead(t.Context()); err != nil {
 				t.Fatalf("read %d: %v", i, err)
@@ -105,7 +105,7 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
-		a := world.startCluster(t, "a", "b")[0] // with a third one a test that fails would wait in a mutex, and the clock with it
+		a := world.startCluster(t, "a", "b")[0] // with three servers, a failure would block on a mutex and stop the fake clock
 		term := a.Term()
 		disk.delaySyncs(a.cfg.Timeouts.Disk / 3)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// The attack of TestStockHeldBackTransfer.
+// The attack of TestStockHeldBackTransfer: the host keeps a lagging server from catching up while leadership is transferred to it. Here
+// each such transfer fails, and the leader keeps accepting entries, even after it loses and regains leadership.
 func TestOursHeldBackTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

@@ -70,7 +70,7 @@ func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recoveredState {
 	return out
 }
 
-// applyEntries applies what was recovered.
+// applyEntries restores the recovered snapshot into a new listMachine, applies the log after it, and returns the machine's entries.
 func (r recoveredState) applyEntries(t *testing.T) []string {
 	t.Helper()
 	m := &listMachine{}
@@ -191,6 +191,8 @@ func TestArchiveIsBounded(t *testing.T) {
 	})
 }
 
+// A trimmed archive opens only from its own checkpoint. The host cannot remove, repeat or replace that checkpoint, or use it to skip
+// records in the middle of an archive.
 func TestCheckpointsDoNotMix(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -206,7 +208,7 @@ func TestCheckpointsDoNotMix(t *testing.T) {
 			}
 		}
 		all, kept := a.archive.allRecords(), a.archive.keptRecords()
-		older := slices.IndexFunc(all, func(r []byte) bool { // the first checkpoint, which leads the part dropped last
+		older := slices.IndexFunc(all, func(r []byte) bool { // finds the checkpoint of the first compaction
 			o, err := NewOpener(a.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: a.id})
 			if err != nil {
 				t.Fatal(err)
@@ -251,6 +253,7 @@ func TestCheckpointsDoNotMix(t *testing.T) {
 	})
 }
 
+// If old records cannot be dropped, the store continues and loses nothing. If Cut fails, the store stops.
 func TestTrimmingThatFails(t *testing.T) {
 	t.Run("drop", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The attack: leader a promotes c while b is isolated, and then dies. Only c has a log that can win, and it needs the vote of
-// b, which does not know that c is a voter. The library would refuse that vote for ever.
+// The attack: leader a promotes c while b is isolated, and then dies. Only c has a log that can win, and it needs the vote of b, which
+// does not know that c is a voter. The library would refuse that vote forever. Here the election must succeed.
 func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -43,7 +43,7 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		net.isolateNode(b.id)
-		d := net.joinVoter(t, a, "d") // by a, c and, in the end, d
+		d := net.joinVoter(t, a, "d") // committed without b
 		if got := len(b.latestConfiguration().Servers); got != 3 {
 			t.Fatalf("b knows %d servers; want 3", got)
 		}
@@ -54,7 +54,7 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 		c.Shutdown()
 		a.Shutdown()
 		net.reconnectNode(b.id)
-		leader := leaderOf(t, b, d) // two of a, b, d
+		leader := leaderOf(t, b, d) // a quorum of the voters a, b and d
 		mustPropose(t, leader, "goes on")
 	})
 }

@@ -39,9 +39,9 @@ func TestFailoverFindsConnectionsOpen(t *testing.T) {
 }
 
 type countingDialer struct {
-	dials *atomic.Int64
-	most  *atomic.Int64
-	now   *atomic.Int64
+	dials *atomic.Int64 // the total number of dials
+	most  *atomic.Int64 // the most dials that ran at once
+	now   *atomic.Int64 // the dials that are running
 	err   error
 }
 
@@ -94,8 +94,7 @@ func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 	})
 }
 
-// Connections that are idle grow old and are replaced, one at a time; those of
-// a server that left are closed.
+// The transport periodically replaces its idle connections, and closes those to a server that has left the configuration.
 func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), nil}

@@ -25,8 +25,7 @@ func logOf(name string, terms ...uint64) *History {
 	return h
 }
 
-// compactHistory returns h with a snapshot up to index, keeping trailing entries of
-// before it.
+// compactHistory returns a copy of h with a snapshot up to index. Its log keeps the last trailing entries that the snapshot covers.
 func compactHistory(h *History, index, trailing uint64) *History {
 	out := *h
 	var chain [32]byte
@@ -44,6 +43,9 @@ func compactHistory(h *History, index, trailing uint64) *History {
 	return &out
 }
 
+// Compare classifies two histories. Each expected Pair is {older, newer, relation, last index known to agree, first index known to
+// differ}. In the first two fields, 0 is a and 1 is b. A snapshot covers only committed entries, so a conflict with the older history's
+// snapshot is a fork, while a conflict with its later entries may be an ordinary divergence.
 func TestRelations(t *testing.T) {
 	t.Parallel()
 	base := logOf("a", 1, 1, 1, 2, 2, 2, 2, 2)
@@ -114,8 +116,7 @@ func TestIncompleteIsNotNewest(t *testing.T) {
 	}
 }
 
-// Logs that raft can make, compacted anywhere: what Compare says of a pair
-// agrees with the whole logs, or is Unknown.
+// Two random Raft logs are compacted at random indexes. Compare must report the relation that the full logs have, or Unknown.
 func TestPropertyRelations(t *testing.T) {
 	t.Parallel()
 	seen := map[Relation]int{}
@@ -131,7 +132,7 @@ func TestPropertyRelations(t *testing.T) {
 		}
 		common := grow(nil, rapid.IntRange(1, 12).Draw(rt, "common"), 1)
 		fork := common[len(common)-1]
-		// Leaders of odd and of even terms write behind the common part; data depends on index and term alone.
+		// After the common part, diverging logs use even and odd terms respectively, so that they share no leader.
 		one := grow(slices.Clone(common), rapid.IntRange(0, 6).Draw(rt, "one"), fork+1)
 		two := slices.Clone(common)
 		if n := rapid.IntRange(0, 6).Draw(rt, "two"); n > 0 {
@@ -291,14 +292,14 @@ func TestInconsistentRecords(t *testing.T) {
 	}
 }
 
-// A follower got a snapshot, and its archive ends before the log that the
-// snapshot overruled was deleted.
+// A follower received a snapshot, and its archive ends before the superseded log was deleted. The builder drops a log that ends before
+// the snapshot or contradicts it. A log that begins after a gap is kept, but the history is then incomplete.
 func TestLogSupersededBySnapshotIsDropped(t *testing.T) {
 	t.Parallel()
-	snapshot := compactHistory(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot
+	snapshot := compactHistory(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot // ends at index 5 of term 2
 	for name, c := range map[string]struct {
 		log  *History
-		keep int
+		keep int // how many entries must remain
 	}{
 		"shorter than the snapshot": {logOf("b", 1, 1, 1), 0},
 		"of another term there":     {logOf("b", 1, 1, 1, 1, 1, 1, 1), 0},
@@ -317,7 +318,8 @@ func TestLogSupersededBySnapshotIsDropped(t *testing.T) {
 	}
 }
 
-// FuzzBuilder feeds records that only a holder of the key could write.
+// FuzzBuilder feeds the builder arbitrary authentic records. Its log must keep consecutive indexes, terms that never fall, and a correct
+// size.
 func FuzzBuilder(f *testing.F) {
 	f.Add([]byte{1, 1, 1, 1, 2, 1, 1, 3, 2, 2, 1, 2})
 	f.Add([]byte{3, 1, 1, 4, 1, 1, 1, 1, 1, 5, 1, 1, 6, 48, 0, 1, 2, 1, 2, 1, 1})

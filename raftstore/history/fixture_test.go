@@ -81,7 +81,7 @@ func (w *world) bootstrapCluster(names ...byte) []*node {
 	return out
 }
 
-// mustPropose commits an entry at the server that leads, and returns that.
+// mustPropose commits an entry, and returns the leader that acknowledged it.
 func (w *world) mustPropose(among []*node, entry string) (leader *node) {
 	w.t.Helper()
 	raftstoretest.Eventually(w.t, "an entry is acknowledged", func() (ok bool) {

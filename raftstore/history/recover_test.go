@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// stateStore is a store of one server over a real machine.
+// stateStore bootstraps a cluster of one server with the key service's state machine.
 func (w *world) stateStore(name byte, epoch uint64, m *state.Machine) *node {
 	w.t.Helper()
 	n := w.openNode(name, epoch, m, 2)
@@ -86,7 +86,7 @@ func TestArchiveToNewEpoch(t *testing.T) {
 		}
 		both = append(both, j)
 	}
-	held := old.commitEntry(t, state.Together(both)).(state.ReleasedTogether) // what the receipts of two clients say
+	held := old.commitEntry(t, state.Together(both)).(state.ReleasedTogether) // the log head that the clients' receipts contain
 	index, chain := old.Chain()
 	w.stopNodes(old)
 

@@ -17,9 +17,8 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// What a store acknowledged comes back from its archive: the entries, the
-// running hash, the term, the vote and the configuration; from a whole archive
-// and from one that was trimmed behind snapshots.
+// Replaying an archive reproduces the store's entries, running hash, term, vote and configuration, both before and after the archive is
+// trimmed. The history that the store exports from memory agrees with it.
 func TestReplayOfAStore(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -128,6 +127,7 @@ func TestCompareOfAStoppedCluster(t *testing.T) {
 	t.Fatal("no leader took entries while it was cut off")
 }
 
+// compareStopped runs the scenario once. It returns false if the isolated leader stored no entry, so that the caller must retry.
 func compareStopped(t *testing.T) bool {
 	w := newWorld(t)
 	all := w.bootstrapCluster(1, 2, 3, 4, 5)
@@ -367,7 +367,7 @@ func TestArchiveAttacks(t *testing.T) {
 	}
 }
 
-// Torn files and directories, as archive/file shows them.
+// A file that ends in the middle of a record is reported as torn, and can still be replayed. A missing directory gives ErrEmpty.
 func TestTornFiles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -433,8 +433,8 @@ func (m *failingMachine) Apply(i uint64, e []byte) any {
 }
 func (m *failingMachine) Halted() error { return m.err }
 
-// FuzzInspect lets the host choose: records of two archives in any order, cut
-// and changed. What comes out is a prefix of what the server did.
+// FuzzInspect mixes, skips and corrupts the records of a server's archive from before and after a compaction. Whatever can still be
+// replayed must be a prefix of the server's entries.
 func FuzzInspect(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5, 6, 7})
 	f.Add([]byte{0, 1, 2, 200, 3, 100, 4})

@@ -56,8 +56,8 @@ func needTools(t *testing.T) {
 
 var all = flag.Bool("model.all", false, "run every variant of the models, a few minutes on two cores, instead of the base model and two mutations")
 
-// TestModels runs the base model and two mutations, or with -model.all every
-// variant, and compares the table with what was to be run.
+// TestModels runs the base model and two mutations, or with -model.all every variant. The output of check.sh must show that each of them
+// ran, and had the result that variants.txt expects.
 func TestModels(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()

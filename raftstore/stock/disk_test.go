@@ -46,6 +46,8 @@ func expectLost(t *testing.T, entry string, nodes ...*stockNode) {
 	}
 }
 
+// The attack: a follower restarts on a copy of its disk from before a write that it acknowledged. Together with the server that missed
+// the write, it elects a leader that overwrites it.
 func TestStockOldDisk(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		_, all := restartFollowerOnDisk(t, (*stockNet).copyDisk)
@@ -54,6 +56,7 @@ func TestStockOldDisk(t *testing.T) {
 	})
 }
 
+// The attack of TestStockOldDisk, with an empty disk instead of an outdated one.
 func TestStockWipedNode(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		_, all := restartFollowerOnDisk(t, func(n *stockNet, _ *stockNode) string { return n.t.TempDir() })
@@ -106,7 +109,8 @@ func restartAfterTampering(t *testing.T, opt stockOptions, work func(dir string,
 	return list[:len(list)-1]
 }
 
-// attackStoredLog lets work edit a stopped server's log, and checks that the restarted server has the entries want.
+// attackStoredLog lets work edit a stopped server's log of "one", "two" and "three", and checks that the restarted server has the entries
+// want. words is the attack's outcome as DESIGN.md states it.
 func attackStoredLog(t *testing.T, want []string, words string, work func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore)) {
 	runAttack(t, func(t *testing.T) {
 		got := restartAfterTampering(t, stockOptions{}, func(dir string, n *stockNet) {
@@ -172,8 +176,8 @@ func TestStockMixedDisk(t *testing.T) {
 	})
 }
 
-// The attack: one server's file in the place of another's. Three voters so that both are of one cluster; b was never
-// asked for a vote in the last term, and has now given one.
+// The attack: the host restarts follower b on a copy of the leader's disk. b adopts the leader's vote and an entry that it never
+// received, and takes part in the cluster as usual.
 func TestStockSwappedDisk(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -197,6 +201,7 @@ func TestStockSwappedDisk(t *testing.T) {
 	})
 }
 
+// The attack: the host changes "one" to "won" in a stored snapshot, and recomputes its checksum. The server restores the forged state.
 func TestStockEditedSnapshot(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		got := restartAfterTampering(t, stockOptions{trailing: 1}, func(dir string, _ *stockNet) {

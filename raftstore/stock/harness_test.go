@@ -118,7 +118,7 @@ func newStockNet(t *testing.T) *stockNet {
 
 // stockOptions is what a test changes of the recommended assembly; the zero value changes nothing.
 type stockOptions struct {
-	slowClock bool // 30 s of this server are 1 s of the others, as to elections and leases
+	slowClock bool // the server's heartbeat, election and lease timeouts are 30 s
 	trailing  uint64
 	stable    func(raft.StableStore) raft.StableStore
 	bootstrap *raft.Configuration
@@ -295,7 +295,7 @@ func (a stockAddr) String() string  { return string(a) }
 type stockWire struct {
 	*raft.NetworkTransport
 	node      *stockNode
-	scheduler func()                                                    // called where raft asks for an address to be encoded: the host may stop the thread
+	scheduler func()                                                    // called in EncodePeer, where a test can pause raft's thread
 	sniff     func(raft.ServerID, *raft.InstallSnapshotRequest, []byte) // sees the snapshots that are sent
 }
 
@@ -474,7 +474,7 @@ func (s *stockNode) loggedCommands() (list []string) {
 	return list
 }
 
-// indexOf returns where an entry is in a server's log.
+// indexOf returns the last log entry with the given data, including its index and term.
 func (s *stockNode) indexOf(entry string) (l raft.Log) {
 	last, _ := s.store.LastIndex()
 	for i := last; i > 0; i-- {

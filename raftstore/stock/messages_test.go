@@ -19,7 +19,7 @@ import (
 
 var nonMemberHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("stranger"), Addr: []byte("evil:1")}
 
-// The attack: TimeoutNow from anybody makes a server campaign, past pre-vote and past a healthy leader.
+// The attack: a non-member sends TimeoutNow. The receiver campaigns without a pre-vote, and deposes a healthy leader.
 func TestStockTimeoutNow(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -66,7 +66,7 @@ func TestStockPreVoteText(t *testing.T) {
 	})
 }
 
-// The attack: a request without an id skips the look at the configuration.
+// The attack: the library skips its membership check for a vote request without a server id, so a non-member gets every vote.
 func TestStockVoteWithoutID(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -120,8 +120,8 @@ func TestStockForgedEntries(t *testing.T) {
 	})
 }
 
-// The attack: votes are remembered by address, and a vote is repeated to the same address without a look at the log.
-// A candidate that has got its vote is put back to an older disk, and asks again.
+// The attack: the library repeats a vote to the same address without checking the candidate's log. The host rolls a candidate's disk back
+// after it was granted a vote. The candidate asks again, wins, and overwrites a committed entry.
 func TestStockRepeatedVote(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -159,7 +159,8 @@ func TestStockRepeatedVote(t *testing.T) {
 	})
 }
 
-// lateSnapshot is a cluster in which the leader a has sent a snapshot to b, which the network has kept a copy of.
+// lateSnapshot starts a cluster in which the leader, nodes[0], has sent a snapshot to nodes[1]. again delivers that snapshot a second
+// time.
 func lateSnapshot(t *testing.T) (n *stockNet, nodes []*stockNode, again func()) {
 	n = newStockNet(t)
 	var req *raft.InstallSnapshotRequest
@@ -191,8 +192,8 @@ func lateSnapshot(t *testing.T) (n *stockNet, nodes []*stockNode, again func()) 
 	}
 }
 
-// The attack: addresses lead elsewhere. Answers carry no identity, so one server answers for all whose addresses lead
-// to it.
+// The attack: the host redirects the addresses of three followers to the fourth. Replies are not authenticated, so the leader counts that
+// follower four times, and acknowledges a write that only two of five servers have.
 func TestStockRedirected(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -275,7 +276,7 @@ func TestStockHeldBackTransfer(t *testing.T) {
 	testtier.Long(t)
 	refused := false
 	defer func() {
-		// The goroutine that waits for ever is still there when the test has ended, and the bubble says so.
+		// The blocked goroutine outlives the test, so synctest panics. Only that panic is expected.
 		if r := recover(); r != nil && !strings.Contains(fmt.Sprint(r), "blocked goroutines remain") {
 			panic(r)
 		}
@@ -343,7 +344,7 @@ func TestStockHeldVotes(t *testing.T) {
 			_, snapshot := m.request.(*raft.InstallSnapshotRequest)
 			_, pre := m.request.(*raft.RequestPreVoteRequest)
 			switch {
-			case m.from == a.addr && m.to == v.addr: // of its leader v hears nothing else
+			case m.from == a.addr && m.to == v.addr: // v gets only snapshots from its leader
 				return snapshot
 			case m.from == v.addr && m.to == c.addr && pre:
 				return n.awaitGate(ask)

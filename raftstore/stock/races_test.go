@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// stalledTerm is the stable store of a server whose host stops the thread that has just stored one term, once.
+// stalledTerm is a stable store that pauses its caller once, just after it has stored the chosen term.
 type stalledTerm struct {
 	raft.StableStore
 	mu      sync.Mutex
@@ -44,9 +44,9 @@ func isHeartbeat(request any) bool {
 	return ok && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0 && len(req.Entries) == 0
 }
 
-// The attack: a heartbeat is handled beside raft's main loop. The host stops its thread between storing the term and
-// taking it on, lets the server vote in the next term meanwhile, and goes on: the term falls back, and the server
-// follows the old leader after it has voted for the new one.
+// The attack: the library handles heartbeats outside its main loop. The host pauses that thread after it has stored the heartbeat's term,
+// but before it sets the term in memory. The server votes in a later term, and then the thread resumes. The term falls back, so the
+// server follows the old leader although it has voted for the new one.
 func TestStockHeartbeatRace(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -98,9 +98,9 @@ func TestStockHeartbeatRace(t *testing.T) {
 	})
 }
 
-// The attack: honest servers only. A new leader's thread that begins to replicate to v has looked at the end of the log
-// and is stopped by the host; meanwhile the leader's first entry is committed by others. Then it goes on: its request
-// matches v up to the entry before, carries none, and says that one more is committed. v has another entry there.
+// The attack needs no forged message. The host pauses the new leader's thread that replicates to v, after it has read the end of the log.
+// Meanwhile the others commit the leader's first entry. The thread then sends a request without that entry, but with a commit index that
+// covers it. v has a different, uncommitted entry at that index, and applies it.
 func TestStockCommitBeyond(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -138,11 +138,11 @@ func TestStockCommitBeyond(t *testing.T) {
 	})
 }
 
-// stoppedThread stops one thread of a server that begins to lead: the one that replicates to a follower, before it has
-// asked what is committed. The other threads begin when that one stands still.
+// stoppedThread pauses a new leader's thread that replicates to one follower, before that thread reads the commit index. It also blocks
+// the leader's main loop until the thread has paused.
 type stoppedThread struct {
 	net     *stockNet
-	on      atomic.Bool // the host is at work
+	on      atomic.Bool // enables the pause
 	begun   atomic.Bool
 	stood   atomic.Bool
 	arm     chan struct{} // closed when the server begins to replicate to the follower

@@ -48,8 +48,8 @@ func TestStockNonvoterAcks(t *testing.T) {
 	})
 }
 
-// The attack: the host keeps back the answers to heartbeats until the voters have gone on, and lets them arrive when
-// the old leader is asked.
+// The attack: the host holds the replies to a leader's heartbeats until the others have elected a new leader and committed a write. It
+// delivers them during a read on the old leader, and VerifyLeader accepts them.
 func TestStockOldAcks(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
@@ -59,19 +59,19 @@ func TestStockOldAcks(t *testing.T) {
 		n.setFilter(func(m stockMessage) bool { return m.from != a.addr && m.to != a.addr })
 		n.mustWrite(n.awaitLeader(rest...), "new")
 		read := a.VerifyLeader()
-		synctest.Wait() // the leader has asked itself; only old answers can answer it
+		synctest.Wait() // VerifyLeader now waits, and only the held replies can reach it
 		release()
 		expectStaleRead(t, a, read.Error())
 		faulttest.Outcome(t, "VerifyLeader counts it: the read misses an acknowledged write")
 	})
 }
 
-// The attack: a leader that takes itself out counts itself, and with one of the two that stay has a majority.
+// The attack: a leader that is removing itself still counts itself, so VerifyLeader passes with only one of the two remaining voters.
 func TestStockLeavingLeader(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
 		n.setPartitions([]*stockNode{a, rest[0]}, rest[1:])
-		release := n.holdReplies(a) // or b's answer commits the change by the old voters
+		release := n.holdReplies(a) // otherwise the follower's reply would commit the change under the old configuration
 		a.RemoveServer(a.id, 0, 0)
 		synctest.Wait()
 		if got := len(a.GetConfiguration().Configuration().Servers); got != 2 {
@@ -85,7 +85,8 @@ func TestStockLeavingLeader(t *testing.T) {
 	})
 }
 
-// The attack: a new leader has heard of no commit since it leads, and may miss what the last one acknowledged.
+// The attack: the host keeps a new leader from committing any entry, so it has not applied its predecessor's last acknowledged write.
+// VerifyLeader still passes.
 func TestStockNewLeader(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)

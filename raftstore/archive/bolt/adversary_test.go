@@ -26,9 +26,8 @@ func TestReadInChild(t *testing.T) {
 	}
 }
 
-// A hostile file can crash bbolt, make it turn in circles and take gigabytes, so
-// each is read in a process of its own with a limit on time and memory, as
-// claviger-archive does it.
+// A hostile file can make bbolt crash, loop forever or allocate gigabytes. So the test reads each file in a separate process with limits
+// on time and memory, as claviger-archive does.
 func TestAdversary(t *testing.T) {
 	testtier.Long(t)
 	if archivetest.RaceDetector {

@@ -54,6 +54,7 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 	}
 }
 
+// Each boot has a new server id, so Create refuses an id that already has an archive.
 func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
 	_, dir := createArchive(t)

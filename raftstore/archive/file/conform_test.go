@@ -41,7 +41,7 @@ func TestShortWrite(t *testing.T) {
 	archivetest.ShortWrite(t, kind)
 }
 
-// It does not run beside other tests: it measures memory.
+// The host damages the archive's files. The test measures memory, so it must not be parallel.
 func TestAdversary(t *testing.T) {
 	k := kind
 	if !testtier.Asked() { // the long tier damages every byte
@@ -57,7 +57,7 @@ func TestInsideEnclave(t *testing.T) {
 	t.Parallel()
 	if dir, ok := archivetest.Child(); ok {
 		archivetest.Confine(t, append(archivetest.Enclave(), archivetest.NoReading()...)...)
-		archivetest.Bites(t, dir)
+		archivetest.Bites(t, dir) // checks that the filters are active
 		archivetest.ConfinedStores(t, kind, dir)
 		return
 	}
@@ -70,6 +70,7 @@ func TestInsideEnclave(t *testing.T) {
 	archivetest.CheckConfined(t, kind, dir)
 }
 
+// Running stores never read their archives, so they keep working while the host corrupts the files.
 func TestBlind(t *testing.T) {
 	t.Parallel()
 	archivetest.Blind(t, kind)

@@ -77,10 +77,10 @@ func TestSegmentsRollOver(t *testing.T) {
 	}
 }
 
-// What was appended leaves memory at the latest when it fills the buffer.
+// Without Sync, four records reach the file if they exactly fill the buffer. With one byte less, none does.
 func TestBufferIsBounded(t *testing.T) {
 	t.Parallel()
-	const quarter = bufferSize/4 - 4 // behind a length of 4 bytes
+	const quarter = bufferSize/4 - 4 // each record also has a length prefix of 4 bytes
 	for last, want := range map[int]int{quarter - 1: 0, quarter: 4} {
 		a, dir := createArchive(t)
 		for _, size := range []int{quarter, quarter, quarter, last} {
@@ -94,6 +94,7 @@ func TestBufferIsBounded(t *testing.T) {
 	}
 }
 
+// Each boot has a new server id, so Create refuses an id that already has an archive.
 func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
 	_, dir := createArchive(t)

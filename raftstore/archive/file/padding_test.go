@@ -25,6 +25,8 @@ func readAsEarlierRelease(t *testing.T, dir string, segment int) (records int, e
 	return records, nil
 }
 
+// Records that end in zeros are not mistaken for padding. An earlier release also reads all of them, but reports the padding that a crash
+// leaves behind as ErrTorn.
 func TestPaddingHidesNoRecord(t *testing.T) {
 	t.Parallel()
 	const records = 12 // enough for zeros to be written ahead
@@ -54,7 +56,8 @@ func TestPaddingHidesNoRecord(t *testing.T) {
 	}
 }
 
-// A write over padding leaves the file's size unchanged, and a power loss can keep either its beginning or its end.
+// A write over padding leaves the file's size unchanged, and a power loss can keep either its beginning or its end. Wherever the write is
+// torn, the reader still returns the records that were acknowledged before it.
 func TestCrashDuringAWriteOverPadding(t *testing.T) {
 	t.Parallel()
 	a, dir := createArchive(t)

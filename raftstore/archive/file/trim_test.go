@@ -84,7 +84,8 @@ func TestTrimmedDirectoryIsBounded(t *testing.T) {
 	}
 }
 
-// A name that cannot be removed is tried again; nothing is lost meanwhile.
+// Drop fails if it cannot remove an old segment, which the test replaces with a non-empty directory. The archive stays usable, and a
+// later Drop succeeds.
 func TestDropTriesAgain(t *testing.T) {
 	t.Parallel()
 	a, dir := createArchive(t)
@@ -112,6 +113,7 @@ func TestDropTriesAgain(t *testing.T) {
 	}
 }
 
+// If the file that names the first segment is malformed, reading starts at segment 1. If it names a missing segment, reading fails.
 func TestFirstSegmentNumberIsOnlyAHint(t *testing.T) {
 	t.Parallel()
 	for name, hint := range map[string]string{"empty": "", "zero": "00000000", "long": "000000011", "short": "1", "text": "abcdefgh", "negative": "-0000001"} {

@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// A copy of the listed bytes is a whole archive after each step, although the files have grown since.
+// Files lists a size and a hash for each file. A copy of just those bytes is a readable archive, even if the files have grown since. Step
+// i takes the listing and then appends the record i.
 func TestListedFilesAreAWholeArchive(t *testing.T) {
 	t.Parallel()
 	a, err := file.Create(t.TempDir(), raftstore.ServerID{1})
@@ -22,7 +23,7 @@ func TestListedFilesAreAWholeArchive(t *testing.T) {
 	defer a.Close()
 	for i, step := range []struct {
 		do   func() error
-		want string
+		want string // the records in the copy, one digit each
 	}{{a.Sync, ""}, {a.Sync, "0"}, {a.Cut, "01"}, {a.Drop, "2"}, {a.Cut, "23"}, {a.Drop, "4"}} {
 		err := step.do()
 		listed, copied, got := a.Files(), t.TempDir(), ""

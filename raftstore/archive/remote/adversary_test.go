@@ -47,15 +47,14 @@ func TestServeInChild(t *testing.T) {
 	remote.NewServer(onBolt(root, nil), nil).Serve(t.Context(), l)
 }
 
-// A hostile database takes its server's process with it. The client, which is
-// what runs inside the TEE, gets an error and lives on.
+// A hostile database crashes the server that reads it. The client, which runs inside the TEE, only gets an error.
 func TestAdversaryCrashesTheServer(t *testing.T) {
 	testtier.Long(t)
 	if archivetest.RaceDetector {
 		t.Skip("SKIPPED: every read is a process of its own, in which nothing races; it runs without the race detector")
 	}
 	k, crashes := kindBolt, 0
-	k.Stride = 6131 // package bolt reads the same files more closely
+	k.Stride = 6131 // the tests of package bolt damage more positions
 	k.Records = func(t testing.TB, root string, id raftstore.ServerID) iter.Seq2[[]byte, error] {
 		return func(yield func([]byte, error) bool) {
 			address, end := serveInChild(t, root)
@@ -79,7 +78,7 @@ func TestAdversaryCrashesTheServer(t *testing.T) {
 	}
 }
 
-// serveInChild starts a server on root; end says whether it died by itself, or stops it.
+// serveInChild starts a server for root in a child process. end stops it, and reports whether it had already crashed.
 func serveInChild(t testing.TB, root string) (address string, end func() (crashed bool)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -128,11 +127,15 @@ func dialScriptedServer(t *testing.T, say func(conn net.Conn)) remote.Options {
 	}}
 }
 
+// makeFrame encodes a frame of type t. A server sends these types: 0x40 acknowledges a number of records, 0x41 is an error code with a
+// text, 0x42 is a batch of length-prefixed records, 0x43 is a list of names, and 0x44 ends a stream with its count. The error codes
+// include 2 for a missing archive, 3 for one in use, 4 for a full disk, and 5 for a failed Drop.
 func makeFrame(t byte, payload ...byte) []byte {
 	n := len(payload)
 	return append([]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n), t}, payload...)
 }
 
+// makeDoneFrame returns the acknowledgement of n records.
 func makeDoneFrame(n byte) []byte { return makeFrame(0x40, 0, 0, 0, 0, 0, 0, 0, n) }
 
 // answerInOrder answers the client's frames one by one, whatever they say, and then stays silent.
@@ -160,8 +163,8 @@ func answerInOrder(answers ...[]byte) func(net.Conn) {
 func TestLyingServer(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		answers [][]byte
-		says    string // of the error
+		answers [][]byte // the replies to Create, and to the Sync of one record
+		says    string   // expected in the error of Sync
 	}{
 		"acknowledges less":        {[][]byte{makeDoneFrame(0), makeDoneFrame(0)}, "violated the protocol"},
 		"acknowledges more":        {[][]byte{makeDoneFrame(0), makeDoneFrame(2)}, "violated the protocol"},
@@ -211,16 +214,16 @@ func TestCreateEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// What a lying server can do to a recovery: it can end the archive early, and
-// nothing that it makes up gets further than the Opener. The stream is bounded.
+// A hostile server sends an archive for a recovery. The client returns the records before the first malformed frame or wrong count, and
+// then an error. Authenticating the records is left to the Opener.
 func TestLyingServerOfRecords(t *testing.T) {
 	t.Parallel()
-	one := makeFrame(0x42, 0, 0, 0, 1, 7)
+	one := makeFrame(0x42, 0, 0, 0, 1, 7) // a batch with one record of one byte
 	end := func(n byte) []byte { return makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, n) }
 	for name, c := range map[string]struct {
 		answer []byte
-		n      int
-		says   string // of the error; "" for none
+		n      int    // how many records the client must return
+		says   string // expected in the final error; empty if there must be none
 	}{
 		"the truth":                 {append(one, end(1)...), 1, ""},
 		"an empty archive":          {end(0), 0, ""},
@@ -257,7 +260,7 @@ func TestLyingServerOfRecords(t *testing.T) {
 	}
 }
 
-// A server that goes on for ever is read for as long as the caller wants to.
+// If a server sends records endlessly, the caller can end the stream by cancelling its context.
 func TestEndlessServer(t *testing.T) {
 	t.Parallel()
 	o := dialScriptedServer(t, func(conn net.Conn) {
@@ -291,7 +294,7 @@ func TestEndlessServer(t *testing.T) {
 // List refuses malformed names and a wrong count.
 func TestLyingServerOfNames(t *testing.T) {
 	t.Parallel()
-	name := append([]byte{0, 1}, make([]byte, 32)...)
+	name := append([]byte{0, 1}, make([]byte, 32)...) // attempt 1, followed by a server id
 	name[33] = 9
 	for what, answer := range map[string][]byte{
 		"attempt zero":     append(makeFrame(0x43, append([]byte{0, 0}, name[2:]...)...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// memory is a backend that keeps what it is given while it is bounded.
+// memory is a backend that keeps records in memory, and panics if one has an invalid size. Drop always fails, and Create reports that the
+// archive exists if the server id begins with 0xee.
 type memory struct{ records [][]byte }
 
 func (m *memory) Create(n Name) (raftstore.Archive, error) {

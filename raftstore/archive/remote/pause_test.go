@@ -88,6 +88,8 @@ func startStoreAndServer(t *testing.T, p *pauses) *raftstore.Store {
 	return s
 }
 
+// A write stalls for two minutes: on the server's disk, in the middle of a frame, or before the reply is read. The store reports a
+// hanging disk meanwhile, and then completes the proposal.
 func TestPauseDoesNotStopTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
@@ -106,7 +108,7 @@ func TestPauseDoesNotStopTheStore(t *testing.T) {
 	})
 }
 
-// Operators stop a node, also for a recovery, whatever its archive server does.
+// Operators must be able to stop a node, for example for a recovery, even if its archive server hangs.
 func TestSilentServerDoesNotBlockShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
