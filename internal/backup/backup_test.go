@@ -334,7 +334,8 @@ func addOversizedDirectory(t *testing.T, whole []byte) []byte {
 	return out.Bytes()
 }
 
-// mixBackups writes a backup with the first store of one and the second of another. Its list is that of the second, or one that fits.
+// mixBackups returns a backup with one store from first and one from second, and with the manifest and signature of second. If fitting is
+// set, the manifest is edited to match the stores, which invalidates its signature.
 func mixBackups(t *testing.T, first, second string, fitting bool) []byte {
 	t.Helper()
 	a, err := Open(first)
@@ -431,7 +432,7 @@ func TestBackupEndpoint(t *testing.T) {
 		}
 	}
 	page := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "a page") })
-	handler = page // of an app that has the port now
+	handler = page // another app has taken over the port
 	if err := fetch(io.Discard); !errors.Is(err, ErrNotRunning) || Running(t.Context(), dir) {
 		t.Errorf("another process: %v", err)
 	}

@@ -112,7 +112,7 @@ func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		s.openStores() // as release 0.5.0 does, which knows no list in a database
+		s.openStores() // like release 0.5.0, which does not wait for a restored database to be accepted
 		s.putText("later")
 		if err := <-late; err != nil {
 			t.Error(err)
@@ -131,7 +131,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	monday := s.backUpTable()
 	s.putText("new")
 	tuesday := openBackup(t, s.backUpTable())
-	mixed := func(change func(*Manifest)) []byte { // Monday's rows with Tuesday's list
+	mixed := func(change func(*Manifest)) []byte { // Monday's rows with Tuesday's manifest
 		var out bytes.Buffer
 		w := NewWriter(&out, *tuesday.Manifest)
 		change(&w.Manifest)
@@ -173,7 +173,8 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	}
 }
 
-// The apps shop and shop-admin have shared a database. Their backups go into a new one in any order.
+// The apps shop and shop-admin shared a database. The backup of shop can be restored into a database that already has the other app's
+// stores, but not into one with a store that may be its own.
 func TestRestoreBesideAnotherApp(t *testing.T) {
 	t.Parallel()
 	b := openBackup(t, newSite(t).backUpTable())
@@ -189,7 +190,7 @@ func TestRestoreBesideAnotherApp(t *testing.T) {
 	}
 }
 
-// A list of very many empty entries is refused before they take forty times its size in memory.
+// A manifest with very many empty entries is refused before it is decoded, which would take forty times its size in memory.
 func TestListOfEmptyEntries(t *testing.T) {
 	raw := []byte(`{"stores":[` + strings.Repeat("{},", maxCommas+1) + `{}]}`)
 	var before, after runtime.MemStats
@@ -208,8 +209,8 @@ func (brokenDatabase) Fill(_ context.Context, _ func(string) bool, read func(fun
 	return read(func([]persist.StoreCommit) error { return io.ErrUnexpectedEOF })
 }
 
-// A backup that release 0.5.0 has written is read. Backups of files have no member that it does not know, so its signature check passes. Backups
-// of a database tell it to update.
+// A backup from release 0.5.0 can be restored. Its manifest still encodes to the same bytes, so that release can verify the signatures of
+// file backups. The manifest of a database backup has a later format version, which tells that release to update.
 func TestCompatibilityWithRelease050(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("testdata/0.5.0.backup")
@@ -275,7 +276,7 @@ func TestManyStoresInFiles(t *testing.T) {
 	if len(b.Stores) != stores || b.Version != largeVersion {
 		t.Errorf("%d stores in a list of version %d", len(b.Stores), b.Version)
 	}
-	const zip64 = 28 // bytes that a member has more in a large file
+	const zip64 = 28 // extra bytes for each member in the directory of a ZIP64 file
 	list, members := int(b.members[keyOf(manifestName)].size), out.Len()-bytes.Index(out.Bytes(), []byte("PK\x01\x02"))
 	if 2*list/stores*MaxStores > MaxManifest || (members/stores+zip64)*MaxStores > maxDirectoryBytes {
 		t.Errorf("%d stores take %d bytes in the list, and %d as members", stores, list, members)

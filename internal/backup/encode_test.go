@@ -46,7 +46,8 @@ func TestSignedFormIsThatOfMarshal(t *testing.T) {
 	}
 }
 
-// The test is not parallel, because it counts the allocations of the process.
+// Writing or reading a large manifest allocates at most six times its size. The test is not parallel, because it counts the allocations
+// of the process.
 func TestMemoryForALargeList(t *testing.T) {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector needs memory of its own")

@@ -14,6 +14,7 @@ import (
 	"testing"
 )
 
+// listOf returns the backup's encoded manifest.
 func listOf(b *Backup) ([]byte, error) {
 	var list bytes.Buffer
 	err := b.Encode(&list)
@@ -85,6 +86,8 @@ func TestScanDoesNotLoadTheManifestLists(t *testing.T) {
 	}
 }
 
+// streamManifest passes each list entry to a callback, and returns the manifest with emptied lists. An expected value is the entries
+// followed by that remainder, or empty for ErrDamaged.
 func TestStreamManifest(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{

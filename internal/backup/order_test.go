@@ -73,8 +73,8 @@ type recordedEndpoint struct {
 	orders   http.Handler
 	followed atomic.Int64
 	impostor atomic.Pointer[http.HandlerFunc] // answers instead of the endpoint
-	last     atomic.Pointer[[]byte]           // order
-	token    atomic.Pointer[string]
+	last     atomic.Pointer[[]byte]           // the body of the last order
+	token    atomic.Pointer[string]           // the last backup token that was sent
 }
 
 const tappedPath = "/work"

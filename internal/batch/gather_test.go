@@ -65,12 +65,14 @@ func TestBusyCallersShareOneBatch(t *testing.T) {
 	})
 }
 
+// After a successful batch, the group waits briefly for recent callers to call again. Here they have all stopped, and one more call
+// arrives. It waits for them only if its caller was one of several, and the last batch succeeded.
 func TestWaitAfterBusyCallersHaveLeft(t *testing.T) {
 	const busyCaller, newCaller = 0, 99
 	for name, c := range map[string]struct {
-		busyCallers, caller uint64
-		batchTime, wantWait time.Duration
-		err                 error
+		busyCallers, caller uint64        // how many callers were busy, and the id of the one that calls afterwards
+		batchTime, wantWait time.Duration // how long a batch takes, and how long the call must wait for its batch to start
+		err                 error         // returned by every batch
 	}{
 		"a new caller":         {8, newCaller, time.Millisecond, 0, nil},
 		"a lone caller":        {1, busyCaller, time.Millisecond, 0, nil},
@@ -138,6 +140,7 @@ func TestGatheringDoesNotSlowIndependentCallers(t *testing.T) {
 	})
 }
 
+// Callers return just often enough to extend the wait for a batch. It still starts after maxGatherIntervals.
 func TestTricklingCallersCannotHoldABatchBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherTest(time.Millisecond)

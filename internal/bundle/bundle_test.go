@@ -108,7 +108,8 @@ func TestBuild(t *testing.T) {
 	}
 }
 
-// TestSameSourcesSameBytes: callers compute the hash of the code from its sources, on machines of their own.
+// Callers compute the code's hash from its sources on their own machines. So the bundle must not depend on the project's location, on
+// configuration files above it, or on line endings.
 func TestSameSourcesSameBytes(t *testing.T) {
 	t.Parallel()
 	elsewhere := filepath.Join(t.TempDir(), "a folder with spaces", "and é", "deep")
@@ -132,7 +133,7 @@ func TestSameSourcesSameBytes(t *testing.T) {
 		if bytes.Contains(there.Map, []byte("spaces")) || bytes.Contains(want.Map, []byte(filepath.Base(t.TempDir()))) {
 			t.Error("the map names a folder of this machine")
 		}
-		// A checkout on Windows, where an editor has put a mark in front of the configuration.
+		// Simulate a checkout on Windows, with CRLF line endings and a byte order mark in the JSON files.
 		for _, f := range txtar.Parse([]byte(windows)).Files {
 			mark := ""
 			if strings.HasSuffix(f.Name, ".json") {
@@ -211,7 +212,7 @@ func TestAnErrorShowsItsLine(t *testing.T) {
 	}
 }
 
-// TestParentFoldersDoNotAffectTheBuild: what is above the project takes no part, and where esbuild would look there, the build says so.
+// If a file above the project's folder would affect the bundle, the build fails and explains why.
 func TestParentFoldersDoNotAffectTheBuild(t *testing.T) {
 	t.Parallel()
 	parent := writeTree(t, t.TempDir(), "-- node_modules/hoisted/index.js --\nexports.a = 1;\n-- x/index.js --\nexport * from 'hoisted';\n-- package.json --\n{}\n")
@@ -233,7 +234,7 @@ func TestParentFoldersDoNotAffectTheBuild(t *testing.T) {
 	}
 }
 
-// TestWorkspaces: what npm, yarn and pnpm install at the root of a workspace belongs to its packages, and nothing else above them does.
+// A member of an npm, yarn or pnpm workspace may import the packages that are installed at its root, but no other file there.
 func TestWorkspaces(t *testing.T) {
 	t.Parallel()
 	const files = `
@@ -259,8 +260,8 @@ export const f = () => five + shared();
 export * from '../../secret.json';
 `
 	for name, tc := range map[string]struct {
-		root    string
-		outside bool
+		root    string // the files that declare the workspace
+		outside bool   // the project is not a member, so its build must fail
 	}{
 		"npm":         {"-- package.json --\n{\"workspaces\": [\"packages/*\", \"./apps/fn\"]}\n", false},
 		"yarn":        {"-- package.json --\n{\"workspaces\": {\"packages\": [\"**\"]}}\n", false},
@@ -291,7 +292,8 @@ export * from '../../secret.json';
 	}
 }
 
-// TestWorldWritableWorkspaceIsIgnored: in a folder like /tmp others can list the project, and install what it does not have.
+// In a folder like /tmp, another user could declare a workspace that includes the project, and plant packages there. The build must
+// refuse them.
 func TestWorldWritableWorkspaceIsIgnored(t *testing.T) {
 	t.Parallel()
 	root := writeTree(t, t.TempDir(), `
@@ -334,6 +336,7 @@ export default 5;
 -- apps/fn/package.json --
 {}
 `)
+	// Each link has its target below home, and the import path that leads through it.
 	for link, entry := range map[string][2]string{
 		"node_modules/five/s.json": {"secret.json", "five/s.json"}, "node_modules/linked": {"", "linked/index.js"},
 		"packages/lib/s.json": {"secret.json", "../../packages/lib/s.json"}, "packages/linked": {"", "../../packages/linked/secret.json"},

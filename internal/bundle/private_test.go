@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/bundle"
 )
 
-// TestPrivateMembers loads what was built, and compares what can be called.
+// TypeScript's private and protected members must not be callable as functions. The test builds and loads each source, and want lists the
+// names that it must export.
 func TestPrivateMembers(t *testing.T) {
 	t.Parallel()
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Concurrency: 1, Code: engine.KeptCode()})
@@ -76,7 +77,7 @@ func TestPrivateMembers(t *testing.T) {
 	}
 }
 
-// TestCodeStaysWithoutPrivateMembers: a project whose code does not need it keeps its hash.
+// If a project exports no private members, the bundler adds no code to hide them, so the project's hash stays the same.
 func TestCodeStaysWithoutPrivateMembers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

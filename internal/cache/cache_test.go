@@ -142,7 +142,7 @@ func TestCacheConcurrent(t *testing.T) {
 	}
 }
 
-// TestCacheEvictsWhenAllEntriesAreInUse: when everything in a bucket is in use something has to go, and what is new stays.
+// If all entries of a full bucket are in use, Put still evicts one of them and keeps the new entry.
 func TestCacheEvictsWhenAllEntriesAreInUse(t *testing.T) {
 	t.Parallel()
 	c := New[int](ways, 100)

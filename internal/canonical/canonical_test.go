@@ -36,6 +36,8 @@ func TestEncoding(t *testing.T) {
 	}
 }
 
+// Each input is accepted by the decoder that the table names, and by the more lenient ones. From strict to lenient, they are Unmarshal
+// (0), UnmarshalAny (loose) and UnmarshalOpen (open).
 func TestDecoding(t *testing.T) {
 	t.Parallel()
 	const loose, open, never = 1, 2, 3 // the strictest decoder that accepts a message; 0 is Unmarshal
@@ -86,7 +88,7 @@ func TestBuffersAreWiped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, raw := range [][]byte{raw, append([]byte{0xb9, 0, raw[0] & 0x1f}, raw[1:]...)} { // the second has a longer head
+	for _, raw := range [][]byte{raw, append([]byte{0xb9, 0, raw[0] & 0x1f}, raw[1:]...)} { // the second encodes the map's length non-canonically
 		_ = codec.Unmarshal(raw, new(message))
 		b := buffers.Get().(*bytes.Buffer)
 		if kept := b.Bytes()[:b.Cap()]; bytes.Contains(kept, []byte(m.Text)) {

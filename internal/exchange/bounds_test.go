@@ -92,7 +92,7 @@ func TestHostAndTrace(t *testing.T) {
 	})
 }
 
-// Numbers of requests never come again: a connection that has used the last one is given up.
+// Request ids are never reused. After a connection has used the highest id, the next request opens a new one.
 func TestConnectionClosesAfterLastRequestID(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		for i, next := range []uint32{0, 1<<32 - 2, 0} {
@@ -200,7 +200,7 @@ func TestRequestMemoryLimitIsExact(t *testing.T) {
 	})
 }
 
-// A server that ends waits a second for a client that does not hang up, after the answers that it owes.
+// Shutdown finishes the running requests, and then waits lingerTime for a client that does not close its connection.
 func TestShutdownLingersForClientsThatStayConnected(t *testing.T) {
 	for name, tc := range map[string]struct {
 		sends []byte

@@ -119,7 +119,8 @@ func (b *fixture) sendRequest(ctx context.Context, path, body string) string {
 
 func echoBody(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
 
-// What a handler sees is what was sent, and so is what the client gets.
+// The handler receives the request unchanged, and the client the response. Headers that are set after WriteHeader are not sent, and
+// closing the response's body wipes it.
 func TestCarries(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
@@ -231,7 +232,7 @@ func TestLargeRequestsWaitForMemory(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if most != 3 { // heads take a little, too
+		if most != 3 { // four bodies would fit, but not with their headers
 			b.Errorf("%d large requests at a time; want 3", most)
 		}
 	})
@@ -263,7 +264,7 @@ func TestWaitForMemoryDoesNotCountAgainstReadTimeout(t *testing.T) {
 	})
 }
 
-// A request that is given up ends at the server, and its neighbours do not notice.
+// Cancelling a request cancels its handler's context, and does not affect the connection or its other requests.
 func TestCancel(t *testing.T) {
 	ended := make(chan time.Duration, 1)
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
@@ -312,7 +313,7 @@ func TestCancel(t *testing.T) {
 	})
 }
 
-// A server that ends answers what it has, and its clients go elsewhere with the rest.
+// Shutdown lets the running requests finish, and refuses new connections.
 func TestDrain(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(2 * time.Second)
@@ -341,7 +342,7 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// A request that crosses the end of its connection is sent on another one.
+// A request that is sent just before the server announces that it is closing the connection is retried on a new one.
 func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		if got := b.sendRequest(b.Context(), "/", "1"); got != "200 1" {
@@ -350,7 +351,7 @@ func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 		synctest.Wait()
 		for c := range b.server.conns {
 			c.mu.Lock()
-			c.draining = true // and has not said so
+			c.draining = true // the client learns of this only a second later
 			c.mu.Unlock()
 			time.AfterFunc(time.Second, func() { _ = c.write(controlFrame(kindClosing, 1)) })
 		}
@@ -437,7 +438,7 @@ func TestIdle(t *testing.T) {
 	})
 }
 
-// A pool that is retired ends each connection with its last request.
+// Retire lets a running request finish, and then closes its connection.
 func TestRetire(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(time.Second)

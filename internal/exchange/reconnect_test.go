@@ -30,6 +30,8 @@ func (b *fixture) slowDownDials(connected bool) *atomic.Int64 {
 	return dials
 }
 
+// A request gives up during a slow dial, and the next request uses that dial's connection. The pool starts a second dial meanwhile only
+// if the first has not yet connected over TCP.
 func TestNextRequestGetsTheOlderDial(t *testing.T) {
 	for connected, wantDials := range map[bool]int64{true: 1, false: 2} {
 		t.Run(fmt.Sprint("connected=", connected), func(t *testing.T) {
@@ -64,11 +66,13 @@ func TestDialContinuesWhileAnotherRequestNeedsIt(t *testing.T) {
 	})
 }
 
+// A request gives up during a slow handshake, and then another server responds. The pool cancels the abandoned handshake only if that
+// response is a success, and the servers can replace each other.
 func TestOnlyAUsefulConnectionCancelsAnAbandonedHandshake(t *testing.T) {
 	for name, c := range map[string]struct {
-		notesConnected bool
+		notesConnected bool // the dial calls NoteConnected, which marks the servers as interchangeable
 		otherStatus    int
-		wantDials      int64
+		wantDials      int64 // dials to the slow server: 2 if the first was cancelled
 	}{
 		"another node serves":        {true, http.StatusOK, 2},
 		"another node has no quorum": {true, http.StatusServiceUnavailable, 1},
@@ -91,7 +95,7 @@ func TestOnlyAUsefulConnectionCancelsAnAbandonedHandshake(t *testing.T) {
 	}
 }
 
-// askFastServer sends a request to another address than ask does, over a connection that opens at once.
+// askFastServer sends a request to a different address than sendRequest does, over a connection that opens at once.
 func (b *fixture) askFastServer() {
 	synctest.Wait()
 	slow := b.pool.dial
@@ -108,6 +112,8 @@ func (b *fixture) askFastServer() {
 	b.pool.dial = slow
 }
 
+// DrainSlowly tells one client to leave every 100 ms, and leaves the last ten to Shutdown. With many clients, it speeds up to finish in
+// maxDrainTime. The table maps the number of connections to the expected duration.
 func TestDrainSlowly(t *testing.T) {
 	const spacing = 100 * time.Millisecond
 	for conns, want := range map[int]time.Duration{10: 0, 40: 3 * time.Second, 410: maxDrainTime} {

@@ -10,6 +10,7 @@ import (
 	"testing"
 )
 
+// Do follows a redirect only if it keeps the method. Otherwise Explain reports the redirect, without the password or the query's token.
 func TestRedirectsKeepTheMethodOrAreNamed(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status, err := strconv.Atoi(r.URL.Path[1:]); err == nil {

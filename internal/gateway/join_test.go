@@ -9,7 +9,7 @@ import (
 )
 
 func TestJoin(t *testing.T) {
-	for _, c := range [][3]string{
+	for _, c := range [][3]string{ // the base URL, the path, and the expected result
 		{"http://h", "/a", "http://h/a"}, {"http://h/p//", "/a?b", "http://h/p/a?b"},
 		{"http://h/p/?s=x/", "/a", "http://h/p/a?s=x/"}, {"http://h?s", "/a?b", "http://h/a?b&s"},
 	} {

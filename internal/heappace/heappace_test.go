@@ -7,6 +7,8 @@ import (
 	"testing"
 )
 
+// The GC percentage falls as the heap grows, down to its minimum. Each case has the live bytes, and the range that the percentage must
+// reach.
 func TestGarbageDoesNotGrowWithTheHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
 	percent := func() uint64 {
@@ -31,6 +33,8 @@ func TestGarbageDoesNotGrowWithTheHeap(t *testing.T) {
 	}
 }
 
+// The memory limit follows the live heap, but never exceeds the original limit. Each case has the live heap, and the range that the limit
+// must reach.
 func TestMemoryLimitFollowsTheHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(300 << 20)) // as GOMEMLIMIT does

@@ -18,8 +18,8 @@ func TestReadBody(t *testing.T) {
 	const most = 300 << 10
 	cut := errors.New("cut")
 	for name, tc := range map[string]struct {
-		size, declared int64
-		fails          error
+		size, declared int64 // the body's real length, and its Content-Length
+		fails          error // returned by the reader after the body
 		memoryLimit    int64
 		want           error
 	}{
@@ -66,7 +66,8 @@ func TestReadBody(t *testing.T) {
 	}
 }
 
-// TestPace: the stricter of two deadlines counts, and it grows with what has come.
+// A body gets a grace period of 5 s, and one more second for every 32 KiB received. So a client that stalls after 320 KiB is cut off
+// after about 15 s, without waiting for the server's own timeout.
 func TestPace(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"testing"
 )
 
+// The attack is DNS rebinding: a web page points its own name at the listener. A browser, which is recognised by its headers, is refused
+// if it uses a name that an attacker could register. Other clients and the exempt path are served.
 func TestRefuseRebinding(t *testing.T) {
 	h := RefuseRebinding(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), "/readyz")
 	browser := http.Header{"Accept-Language": {"en"}}

@@ -28,6 +28,8 @@ func (v *fakeConn) RemoteAddr() net.Addr {
 
 func (v *fakeConn) Close() error { close(v.closed); return nil }
 
+// At its connection limit, a Room evicts the oldest connection of the address that has the most. In these tests, Take also serves as a
+// probe: it returns false for an evicted connection.
 func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 	r := &Room{Conns: 3, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
 	oldest := fakeConnFrom("192.0.2.2")
@@ -100,6 +102,7 @@ func TestExemptConnectionReservesNoMemory(t *testing.T) {
 	}
 }
 
+// Each connection adds 10 bytes to the limit of 100. The 51st can therefore reserve 110 bytes, and is evicted for one more.
 func TestMemoryLimitGrowsWithConnections(t *testing.T) {
 	r := &Room{Conns: 99, Bytes: 100, Each: 10, Log: slog.New(slog.DiscardHandler)}
 	for range 50 {

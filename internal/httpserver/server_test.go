@@ -291,10 +291,10 @@ func TestSlowClientsEnd(t *testing.T) {
 	t.Parallel()
 	const post = "POST /%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{"
 	for name, tc := range map[string]struct {
-		say        string
+		say        string // what the client sends before it stalls
 		neverReads bool
-		from, to   time.Duration
-		read, all  time.Duration
+		from, to   time.Duration // the range of time in which the server must give up
+		read, all  time.Duration // the server's Read and Write timeouts
 	}{
 		"silence":                               {from: headerTimeout, to: headerTimeout},
 		"half a header":                         {say: "GET / HTTP/1.1\r\nHo", from: headerTimeout, to: headerTimeout},

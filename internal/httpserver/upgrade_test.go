@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// net/http sends the status 101 before it stops reading. So it can hold the first bytes of a client that has waited for that status.
+// net/http may already have buffered the first bytes of the new protocol, here "ab", when a connection is upgraded. The handler must
+// still receive them.
 func TestAnUpgradeKeepsTheBytesThatHTTPHasRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var network faulttest.Network

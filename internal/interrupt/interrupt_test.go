@@ -8,6 +8,7 @@ import (
 	"time"
 )
 
+// Interrupts are ignored during Hold. After it, the first one leads to a notice, and another after the grace period exits.
 func TestSecondInterruptEndsTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		interrupts, events := make(chan os.Signal), make(chan string, 8)

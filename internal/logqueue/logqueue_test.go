@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// While nothing reads the output, the queue fills and drops the last seven lines. It later reports their number, as text or as JSON to
+// match the other lines.
 func TestStuckReaderDoesNotBlockLogging(t *testing.T) {
 	for start, notice := range map[string]string{"t": "lines=7\n", "{": `"lines":7}` + "\n"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -25,6 +25,8 @@ func TestNowAgreesWithTheClock(t *testing.T) {
 	})
 }
 
+// Move keeps the current deadline if it is earlier than the requested one by less than 1/64 of the timeout. Each step has the current
+// time, the requested deadline, and the deadline that must then be in force.
 func TestDeadlineIsNeverLateAndOnlySlightlyEarly(t *testing.T) {
 	start := Now()
 	var deadline Deadline

@@ -71,9 +71,9 @@ func TestCheck(t *testing.T) {
 	for name, c := range map[string]struct {
 		constraints    []string
 		v              *attest.Verified
-		late           time.Duration
-		refused        bool
-		code, outdated bool
+		late           time.Duration // how long after the verification Check runs
+		refused        bool          // whether the error must match ErrRefused
+		code, outdated bool          // whether it must match ErrCode, and ErrOutdated
 	}{
 		"the code that is named":                         {constraints: []string{stale}, v: good},
 		"named by the second constraint":                 {constraints: []string{other.Constraint(), stale}, v: good},

@@ -62,12 +62,14 @@ func newSNPInstance(t *testing.T, provider string) *snpInstance {
 	return &snpInstance{Kernel: fakeAWS(t, enclave.NitroTPM), report: report}
 }
 
+// On an EC2 instance with both SEV-SNP and NitroTPM, nodes use NitroTPM and other guests SEV-SNP, unless NitroTPMVariable says otherwise.
+// Outside EC2, the host may be relaying another machine's TPM, so Open never uses it.
 func TestKindOfAGuestWithSNPAndATPM(t *testing.T) {
 	const ec2, elsewhere = "CN=cloud.example", ""
 	for name, c := range map[string]struct {
-		provider, setting string
+		provider, setting string // the cloud provider of the SEV-SNP platform, and the value of NitroTPMVariable
 		node, noTPM       bool
-		want              enclave.Kind
+		want              enclave.Kind // empty if Open must fail
 	}{
 		"a guest after its update":        {provider: ec2, want: enclave.SNP},
 		"a guest that chooses":            {provider: ec2, setting: "1", want: enclave.NitroTPM},
@@ -112,7 +114,8 @@ func TestNodeRefusesAnEnclave(t *testing.T) {
 	}
 }
 
-// The host makes a TDX guest's own evidence fail, and offers both devices of AWS.
+// The host makes a TDX guest's own evidence fail, and offers both attestation devices of AWS. Open must report the TDX failure instead of
+// using them.
 func TestNoFallbackToARelayedDevice(t *testing.T) {
 	t.Parallel()
 	k := fakeAWS(t, enclave.NitroTPM)

@@ -202,7 +202,7 @@ func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 type stoppableFetcher struct {
 	service pcs.Fetcher
 	silent  atomic.Bool
-	err     error // in place of silence
+	err     error // if set, a silent fetcher returns it instead of hanging
 	asked   atomic.Int32
 }
 
@@ -395,7 +395,7 @@ func (h *sharedHost) Read(name string, _ int) ([]byte, error) {
 		x.FillBytes(r.R[:])
 		y.FillBytes(r.S[:])
 		return r.Append(nil), nil
-	case "auxblob": // one entry, and the one of zeros
+	case "auxblob": // a certificate table with an entry for the VLEK, and the terminating entry of zeros
 		table := []byte("\xa8\x07\x4b\xc2\xa2\x5a\x48\x3e\xaa\xe6\x39\xc0\x45\xa0\xb8\xa1")
 		table = binary.LittleEndian.AppendUint32(table, 2*24)
 		table = binary.LittleEndian.AppendUint32(table, uint32(len(h.vlek)))
@@ -412,7 +412,7 @@ func (*sharedHost) Ioctl(name string, _ uintptr, _ []byte, _ ...tsm.Pointer) err
 	return &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 }
 
-// ServeHTTP is AMD's service. It has no certificates of providers, but that of their issuer.
+// ServeHTTP simulates AMD's key distribution service, which serves the VLEK's issuers but not the VLEK itself.
 func (h *sharedHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path != "/vlek/v1/Milan/cert_chain" {
 		http.NotFound(w, r)
@@ -423,6 +423,7 @@ func (h *sharedHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// The host supplies only the VLEK certificate. The guest fetches its issuer from AMD, so that the evidence has a chain that verifies.
 func TestHostGivesTheProvidersCertificateAlone(t *testing.T) {
 	t.Parallel()
 	h := newSharedHost(t)

@@ -16,11 +16,11 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// guest is the kernel of a TDX guest, whose quotes are of a simulated TD. Each field takes something away.
+// guest is the kernel of a TDX guest, which gets its quotes from a simulated TD. The fields from foreign to provider inject faults.
 type guest struct {
 	tee                  enclave.TEE
-	foreign, unmounted   bool
-	mkdir, device, quote error
+	foreign, unmounted   bool   // the CPU lacks the tdx_guest flag; configfs is not mounted
+	mkdir, device, quote error  // the errors of creating a report entry, of /dev/tdx_guest, and of reading a quote
 	provider             string // empty: tdx_guest
 
 	data    [64]byte
@@ -77,7 +77,7 @@ func (g *guest) Open(name string) (io.ReadWriteCloser, error) {
 	return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 }
 
-// Ioctl answers with a TDREPORT_STRUCT, which has at 512 what a quote has at 168: ATTRIBUTES to RTMR3.
+// Ioctl returns a TDREPORT_STRUCT. It copies the fields ATTRIBUTES to RTMR3 from offset 168 of a quote to offset 512 of the report.
 func (g *guest) Ioctl(name string, _ uintptr, buffer []byte, _ ...tsm.Pointer) error {
 	if name != "/dev/tdx_guest" {
 		return &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
@@ -166,7 +166,7 @@ func (k *laptop) Read(name string, limit int) ([]byte, error) {
 	return k.guest.Read(name, limit)
 }
 
-// On a machine without a TEE nothing of any kind counts as there.
+// On a machine without a TEE, the first check of every kind fails and has a remedy.
 func TestLookOnALaptop(t *testing.T) {
 	t.Parallel()
 	for _, r := range Look(t.Context(), Options{Kernel: &laptop{guest{foreign: true, unmounted: true, mkdir: syscall.ENOENT}}}, [64]byte{}) {
@@ -229,7 +229,8 @@ func TestOpen(t *testing.T) {
 
 type openedTEE struct{ enclave.TEE }
 
-// Several kinds are tried. The error is about the one that the machine looks most like, or about all of them.
+// openTEE returns the first supported kind that opens. If none does, the error is about the kind that got past the "guest" check, or else
+// lists all that were tried.
 func TestKindsAreTriedInOrder(t *testing.T) {
 	t.Parallel()
 	one := func(name string, built bool, fails string) kind {

@@ -11,6 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A node boots three times in epoch 1 and six times in epoch 2, and prunes each time. It keeps the last two archives of epoch 1 (boots 2
+// and 3), two spare ones (7 and 8), and the current one (9).
 func TestLastArchivesOfAnEndedEpochAreKept(t *testing.T) {
 	t.Parallel()
 	must := func(err error) {

@@ -12,6 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// KindOf classifies a refusal by how much it proves. Unproved and OldPlatform can result from a node's wrong clock, whereas ShutOut means
+// a denied build or a revoked machine. Within a policy's alternative the severest failure counts, and among alternatives the mildest.
 func TestKindOf(t *testing.T) {
 	refused := func(stage attest.Stage, why error) error {
 		return api.NewProblem(api.CodeEvidenceRefused, (&attest.Error{Stage: stage, Err: why}).Error())

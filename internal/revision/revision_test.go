@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// word is an enumeration that has grown.
+// word is an enumeration that gained values in revisions 3 and 4.
 type word string
 
 func (w word) Since() uint64 { return map[word]uint64{"newer": 3, "newest": 4}[w] }
@@ -38,7 +38,7 @@ type message struct {
 	hidden leaf
 }
 
-// order is a request whose own values say what it needs.
+// order is a request whose required revision depends on its value.
 type order struct {
 	Kind string `json:"kind"`
 }
@@ -61,7 +61,7 @@ func TestOf(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change      func(*message)
-		needs, uses uint64
+		needs, uses uint64 // the lowest revision that understands the request without its hints, and with them
 	}{
 		"nothing later":         {func(m *message) { m.Name, m.Bytes, m.Time = "n", []byte{1}, time.Unix(1, 0) }, 1, 1},
 		"a field":               {func(m *message) { m.Must = []string{"x"} }, 3, 3},
@@ -92,6 +92,7 @@ func TestOf(t *testing.T) {
 	}
 }
 
+// For removes the fields that are newer than the reader's revision, at any depth, and leaves the original message unchanged.
 func TestFor(t *testing.T) {
 	t.Parallel()
 	lag := 7
@@ -187,7 +188,8 @@ func TestTagOf(t *testing.T) {
 	}
 }
 
-// A reader that understands all of a type gets the value itself. Where that depends on the value, it is looked at.
+// latestRevision returns the newest revision that a type uses, or MaxUint64 if that depends on the value or a tag is invalid. For makes
+// no copy for a reader of that revision.
 func TestLatest(t *testing.T) {
 	t.Parallel()
 	type plain struct {

@@ -59,7 +59,8 @@ func TestMarkerOutlivesAClearedEnvironment(t *testing.T) {
 	}
 }
 
-// GODEBUG stands in for a host that hides a feature from the Go runtime. It then shows the feature to package cpu, as it can under Gramine.
+// The host hides a processor feature from the Go runtime, to force AES in software. GODEBUG simulates that. Enclave must refuse to start
+// even if the host then shows the feature to package cpu, as it can under Gramine.
 func TestHiddenProcessorFeatures(t *testing.T) {
 	features := map[string]*bool{"aes": &cpu.X86.HasAES, "pclmulqdq": &cpu.X86.HasPCLMULQDQ, "sse41": &cpu.X86.HasSSE41, "ssse3": &cpu.X86.HasSSSE3}
 	var want error

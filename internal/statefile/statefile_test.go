@@ -44,8 +44,7 @@ func (i item) MarshalJSON() ([]byte, error) {
 	return i.rest.Join(known(i))
 }
 
-// A file goes from a later program through an older one and back. What the older one does not know is there again, beside
-// what it changed.
+// An older program edits a file that a later release wrote. The fields that it does not know survive, at every level.
 func TestRewritePreservesUnknownFields(t *testing.T) {
 	t.Parallel()
 	const later = "\ufeff" + `{"version":1,"note":{"by":["x",{"y":null}]},"items":[{"name":"a","count":1,"tags":["t"]},{"kind":"k"},{}]}`

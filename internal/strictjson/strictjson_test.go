@@ -22,6 +22,7 @@ type whole struct {
 // nestArrays is n arrays in each other.
 func nestArrays(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 
+// Check accepts exactly one JSON value, without duplicate keys and within the depth limit, which is 4 here.
 func TestForm(t *testing.T) {
 	t.Parallel()
 	for text, good := range map[string]bool{
@@ -54,6 +55,8 @@ func TestForm(t *testing.T) {
 	}
 }
 
+// closed and open say whether Decode and DecodeOpen must accept the text. Only DecodeOpen allows unknown fields, and both refuse
+// duplicate keys and keys that are not lower-case ASCII.
 func TestDecode(t *testing.T) {
 	t.Parallel()
 	const full = `{"name":"n","parts":[{"size":1},{"size":2}]}`
@@ -178,7 +181,7 @@ func TestFastCheck(t *testing.T) {
 		`{"constraint":"C:00","name":"db","version":{"generation":1,"counter":0},"list":[true,null,-1.5,"\u00e9"]}`: true,
 		`{"a":{"x":1,"y":2},"b":{"x":1,"y":2}}`:  true,
 		`{"a":{"x":1,"x":2}}`:                    false,
-		`{"a":1e2}`:                              false, // looked at closely
+		`{"a":1e2}`:                              false, // valid, but exponents are left to the full check
 		"{" + strings.Repeat(`"a":[{`, 4) + "}]": false,
 	} {
 		raw := []byte(text)
@@ -188,7 +191,7 @@ func TestFastCheck(t *testing.T) {
 		if !want {
 			continue
 		}
-		// Without json.Valid: its pool forgets at random under the race detector.
+		// Measure without json.Valid, which allocates at random under the race detector because it uses a sync.Pool.
 		if n := testing.AllocsPerRun(100, func() { (&fastScanner{raw: raw, structKeys: true}).scanValue(4) }); n > 0 {
 			t.Errorf("%s takes %v allocations", text, n)
 		}

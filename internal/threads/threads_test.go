@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// Hold runs at most Holding calls at once, and returns each one's results.
 func TestHold(t *testing.T) {
 	var now, most atomic.Int32
 	var wg sync.WaitGroup
@@ -18,7 +19,7 @@ func TestHold(t *testing.T) {
 				n := now.Add(1)
 				for old := most.Load(); n > old && !most.CompareAndSwap(old, n); old = most.Load() {
 				}
-				if n == Holding { // the last place is taken: all go on
+				if n == Holding { // the limit is reached, so release all calls
 					select {
 					case <-gate:
 					default:
@@ -43,7 +44,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// A call that panics gives its place back.
+// A call that panics releases its slot. Otherwise this test would block.
 func TestHoldPanics(t *testing.T) {
 	for range 2 * Holding {
 		func() {

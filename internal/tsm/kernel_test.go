@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// The calls on files are those that configfs understands: files that are there are
-// written, none is made.
+// Write never creates a file, because configfs provides an entry's files itself. Read returns no more than its limit.
 func TestKernelFiles(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "entry")
 	file := filepath.Join(dir, "inblob")

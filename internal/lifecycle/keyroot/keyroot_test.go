@@ -12,9 +12,9 @@ import (
 
 // cluster has the counter 5, and one root for each epoch. The id of a root, and each byte of its keys, is its generation.
 type cluster struct {
-	epoch, counterRoot uint64
-	belowLevel17       bool
-	requests, failAt   int
+	epoch, counterRoot uint64 // the current epoch, and the root generation that belongs to the counter
+	belowLevel17       bool   // replies do not name their root
+	requests, failAt   int    // the requests so far, and the number of the one that fails
 }
 
 var errDown = errors.New("no quorum")
@@ -34,12 +34,14 @@ func (c *cluster) Key(_ context.Context, req api.KeyRequest) (secret.Key, api.Ke
 	return key, reply, err
 }
 
+// The version that ForNewData returns names the root that derived the key. Under a policy, that is the root of the last rotation. Without
+// a policy, or below feature level 17, it is the newest root.
 func TestHeaderNamesTheRootOfTheVersion(t *testing.T) {
 	for _, c := range []struct {
 		name, constraint string
 		cluster          cluster
-		root             byte
-		requests         int
+		root             byte // the expected root generation
+		requests         int  // the expected number of key requests
 	}{
 		{"never recovered", "POLICY:ab", cluster{epoch: 1, counterRoot: 1}, 1, 1},
 		{"recovered, not rotated", "POLICY:ab", cluster{epoch: 3, counterRoot: 1}, 1, 1},

@@ -15,6 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
+// Watch ignores a single failed check. From the second failure in a row it reports each one, and then reports once that the outage is
+// over. ErrOutdated does not count as a failure.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused, noQuorum := errors.New("refused"), api.NewProblem(api.CodeNoQuorum, "too few")
@@ -42,6 +44,7 @@ func TestWatch(t *testing.T) {
 	})
 }
 
+// Checks that hang count as failures. The report comes after 21 s: 5 s until the first check, and two timeouts of 8 s.
 func TestTimeoutIsAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// The key leaves version v at state 10·v. Nine changes take three registers.
+// The key moves from version v to the next when the store reaches state 10·v. The nine changes take three registers. A second change at
+// the same state is ignored, and VersionAt returns 0 for a state from the last change on.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	var pages [3]persisttest.Register

@@ -19,7 +19,8 @@ func (oneKey) Key(context.Context, string, string) (secret.Key, error) {
 	return secret.New(bytes.Repeat([]byte{1}, 32))
 }
 
-// A recovery sets the register back to a state from before the migration, and a host still has the files of that state.
+// A store has migrated from files to a database, and was written there. A recovery then sets its rollback register back to the state of
+// the files. Repeating the migration must fail, and leave the newer database intact.
 func TestOldFilesDoNotReplaceADatabaseThatIsNewerThanItsRegister(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -18,6 +18,7 @@ type fixedRegister struct {
 
 func (r *fixedRegister) Read(context.Context) (uint64, [32]byte, error) { return 0, [32]byte{}, r.err }
 
+// After a recovery that lost entries, registers are unconfirmed. Check then opens each store once, and retries only those that failed.
 func TestRunningWorkloadOpensEachStoreOnceAfterALoss(t *testing.T) {
 	unused := new(fixedRegister)
 	opened := map[string]int{}
@@ -35,8 +36,8 @@ func TestRunningWorkloadOpensEachStoreOnceAfterALoss(t *testing.T) {
 	}
 	for _, step := range []struct {
 		when   string
-		answer error
-		want   map[string]int
+		answer error          // the result of reading the unused register
+		want   map[string]int // the attempts to open each store so far
 	}{
 		{"before the loss", nil, nil},
 		{"during the outage", errors.New("no quorum"), nil},

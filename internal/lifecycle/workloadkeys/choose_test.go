@@ -14,21 +14,25 @@ func stampAt(epoch, index uint64, moved bool) api.HoldStamp {
 	return api.HoldStamp{Revision: api.HoldRevision{Epoch: epoch, Index: index}, Moved: moved}
 }
 
-// Each case changes a workload and a hold that agree on counter 2, in epoch 2 of a policy with three counters.
+// Choose selects a key name's version from the cluster's hold and the workload's record. Each case changes a record and a hold that agree
+// on counter 2, in epoch 2 of a policy with three counters. In the labels, "the host's file" is a record that is not authentic.
 func TestChoose(t *testing.T) {
 	type (
 		W = *Workload
 		H = *HoldView
 	)
+	// lose simulates a recovery that lost the hold.
 	lose := func(h H) {
 		h.Version, h.Stamp, h.First, h.Loss = api.Version{}, api.HoldStamp{}, 1, api.Loss{From: 1, To: 1, First: 3}
 	}
+	// rollBack sets the hold to the given counter, at a revision that is older than the record's.
 	rollBack := func(h H, to uint64) { h.Version, h.Stamp = versionAt(to), stampAt(1, 5, true) }
+	// move sets the hold to counter 3, at a newer revision. bit says whether it is marked as a deliberate move.
 	move := func(h H, bit bool) { h.Version, h.Stamp = versionAt(3), stampAt(2, 5, bit) }
 	for name, c := range map[string]struct {
 		change  func(W, H)
-		counter uint64
-		action  Action
+		counter uint64 // this and the next two fields are the expected results
+		action  Action // 0 where the error leaves no action
 		err     error
 	}{
 		"agreement":                         {func(W, H) {}, 2, UseHold, nil},
@@ -66,14 +70,17 @@ func TestChoose(t *testing.T) {
 	}
 }
 
+// A key name has moved from counter 1 to 2, and then some stores, and perhaps the record, are restored from a backup. ChooseAfterRestore
+// succeeds only if they all need the same counter.
 func TestChooseAfterRestore(t *testing.T) {
 	h := &HoldView{Version: versionAt(2), Stamp: stampAt(1, 10, true)}
 	current, restored := Record{Version: versionAt(2), Revision: h.Stamp.Revision}, Record{Version: versionAt(1)}
+	// The stores were last written before the move, at the move, and after it.
 	before, idle, after := StoreState{Counter: 1}, StoreState{Counter: 2, AtMove: true}, StoreState{Counter: 2}
 	for name, c := range map[string]struct {
 		record  Record
 		states  []StoreState
-		counter uint64
+		counter uint64 // the chosen counter or, if not ok, the one to report to the approvers
 		ok      bool
 	}{
 		"everything from before the move": {restored, []StoreState{before, idle}, 1, true},
@@ -102,7 +109,8 @@ func TestCheckValue(t *testing.T) {
 	}
 }
 
-// A guest's new name uses the root of its counter. After a loss, the lost hold may be one of this release, or of an earlier one.
+// Under a policy, a guest's new name uses the root of its counter, whereas earlier releases used the newest root. If a recovery may have
+// lost the name's hold and those two roots differ, the version is ambiguous. governed means under a policy.
 func TestFirstVersionOfAGuest(t *testing.T) {
 	secondRoot := api.Version{Generation: 2, Counter: 1}
 	for name, c := range map[string]struct {
@@ -133,7 +141,8 @@ func TestFirstVersionBesideBuildsWithoutHolds(t *testing.T) {
 	}
 }
 
-// A cluster without holds cannot say whether a name has data. Earlier guests got the newest root from it.
+// A cluster without holds cannot tell whether a name already has data. Guests of earlier releases got the newest root from such a
+// cluster, so a guest must still choose that root.
 func TestFirstVersionInAClusterWithoutHolds(t *testing.T) {
 	reply := api.HoldReply{Outcome: api.HoldUnsupported, Live: api.LiveVersions{Generation: 2, Counter: 3}}
 	name := &Name{keys: New(nil, "POLICY:aa"), lastReply: reply}

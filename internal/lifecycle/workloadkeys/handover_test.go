@@ -34,6 +34,7 @@ func (s *site) offerKey(purpose string, replace bool) error {
 	return old.HandOver(s.t.Context(), purpose, s.lookUpDB(s.policy), replace)
 }
 
+// mustOffer offers the image's key to the policy, and expects the offer to wait for the approvers.
 func (s *site) mustOffer(purpose string, replace bool) {
 	s.t.Helper()
 	if err := s.offerKey(purpose, replace); !errors.Is(err, workloadkeys.ErrWaiting) {
@@ -64,7 +65,8 @@ func (s *site) expectHandedKeys(purposes ...string) {
 	}
 }
 
-// People repeat the command for each purpose, with all its options.
+// Users run the command once for each purpose, each time with the option to replace. That must neither discard the other purposes, nor
+// invalidate a statement that the approvers have already prepared.
 func TestReplacingHandOverKeepsOtherPurposes(t *testing.T) {
 	s := newSite(t)
 	s.mustOffer("raw/32", true)
@@ -131,6 +133,8 @@ func TestHandoverOfOneBuildEndsWithARotation(t *testing.T) {
 	}
 }
 
+// A statement is refused if the offer has changed since it was prepared, or if it names another build. After a rejection, the policy uses
+// its own key for the name.
 func TestApproversSignExactlyOneOffer(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -182,7 +186,7 @@ func TestBuildCannotSwapASignedHandover(t *testing.T) {
 	}
 	rejection := s.handoverStatement()
 	rejection.Handover.Reject = true
-	s.mustSucceed(s.submitNext(rejection), s.offerKey("raw/32", false)) // the old image mends it
+	s.mustSucceed(s.submitNext(rejection), s.offerKey("raw/32", false)) // the old image restores the genuine key
 	s.expectHandedKeys("raw/32")
 }
 
@@ -208,7 +212,8 @@ func TestMoveAwayFromAHandoverCanBeTakenBack(t *testing.T) {
 
 var second = api.Version{Generation: 1, Counter: 2}
 
-// --key db=new,keep=1.2 --key db=old,version=1.1, as guest.resolve does it.
+// A program has moved to a newer version, but still requests the handed-over key by its number. That must block the retirement of version
+// 1. The calls are those of guest.resolve for --key db=new,keep=1.2 --key db=old,version=1.1.
 func TestHandedKeyThatIsAskedForByNumberHasAHolder(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -235,6 +240,8 @@ func TestHandedKeyIsRetiredWithTheOldestVersion(t *testing.T) {
 	}
 }
 
+// The attack: a build replaces a handed-over key with its own, in an offer that appears only to add a purpose. Even after the approvers
+// have signed that offer, readers refuse the replaced key.
 func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -260,6 +267,7 @@ func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 	}
 }
 
+// If a build removes a handed-over name, the keys become an offer again, which the approvers can accept once more.
 func TestOneBuildCannotEndASignedHandover(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -281,7 +289,8 @@ func TestOfferStopsNoProgramThatHasItsKey(t *testing.T) {
 	}
 }
 
-// The counter of a handed-over hold is that of its wrapping key, and not the name's version.
+// Wrapping a handed-over key again changes the hold's counter, which names the wrapping key. That must not count as a move, whereas every
+// change of the name's own version does.
 func TestOnlyAChangeOfTheNamesVersionIsAMove(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -300,7 +309,8 @@ func TestOnlyAChangeOfTheNamesVersionIsAMove(t *testing.T) {
 	}
 }
 
-// A program's data is encrypted with the policy's own key. Its hold is lost, and an image hands over another key of that name.
+// A program's data is encrypted with the policy's own key. Its hold is lost, and an image hands over another key of that name. The
+// program's record detects the different key, so its next start fails.
 func TestRecordFileRefusesAnotherHandedKey(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	program := &workloadkeys.Workload{NewestGeneration: true}

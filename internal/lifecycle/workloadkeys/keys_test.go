@@ -35,9 +35,9 @@ func must[T any](t *testing.T) func(T, error) T {
 type site struct {
 	t      *testing.T
 	world  *sim.World
-	client *client.Client // of the enclave
-	image  *workloadkeys.Keys
-	policy *workloadkeys.Keys
+	client *client.Client     // of the enclave
+	image  *workloadkeys.Keys // the keys bound to the enclave's own constraint
+	policy *workloadkeys.Keys // the keys bound to the policy
 }
 
 func newSite(t *testing.T) *site {
@@ -76,7 +76,7 @@ func (s *site) submitNext(st govern.Statement) error {
 	return err
 }
 
-// changeVersions rotates, disables or retires.
+// changeVersions submits a statement that rotates, disables, enables or retires key versions. force sets LoseDataUnsafe.
 func (s *site) changeVersions(kind govern.Kind, counter uint64, force bool) error {
 	return s.submitNext(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: force})
 }
@@ -96,6 +96,8 @@ func (s *site) listHolders() []api.PolicyHolder {
 	return must[api.Usage](s.t)(s.client.Usage(s.t.Context(), api.UsageRequest{Statement: string(text), Signature: governtest.Signatures(text, approver)[0]})).Holders
 }
 
+// A store and a key name keep their version through a rotation, and their holds block its retirement. After a forced retirement, the name
+// still has that version until it is moved, but the cluster refuses the key.
 func TestSourceInACluster(t *testing.T) {
 	s, store := newSite(t), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}
 	ctx, k := t.Context(), s.policy

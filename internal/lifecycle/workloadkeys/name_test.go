@@ -80,6 +80,7 @@ func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 	s.mustSucceed(s.changeVersions(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.changeVersions(govern.RetireKeys, 3, false))
 }
 
+// Keep refuses a retired version. SetBack, which is for restored data, accepts it, and requests for the name's key then fail.
 func TestRestoredDataSetsItsNameBackToARetiredVersion(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	must[uint64](t)(s.policy.Pin(ctx, "db", 0))

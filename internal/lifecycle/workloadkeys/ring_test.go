@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 )
 
-// slowKeys counts the questions to a cluster that takes 10 ms for an answer.
+// slowKeys counts the calls of Refresh, and delays each result by 10 ms after reading it.
 type slowKeys struct {
 	workloadkeys.Source
 	questions atomic.Int64
@@ -52,6 +52,7 @@ func TestRingHasTheLiveVersions(t *testing.T) {
 	})
 }
 
+// A Refresh that starts after a rotation must see it, even if an older request to the cluster is still in flight.
 func TestRingTakesNoAnswerFromBeforeTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := workloadkeystest.NewPolicy("p")

@@ -9,6 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// A host publishes the check value of its stored copy of a shared key. A new host derives the same key if the copy is an older version of
+// the policy's key. If the copy came from another constraint, the new host gets ErrOnlyInCopy instead of a different key.
 func TestHostsGetTheCopiedKeyOrARefusal(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	host := func(name string) *workloadkeys.Shared {

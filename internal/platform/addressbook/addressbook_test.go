@@ -11,6 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// Load returns the valid saved addresses, unless the cluster or the set of configured addresses has changed. A file that was saved
+// without configured addresses, as the first node's is, stays valid when some are added.
 func TestBook(t *testing.T) {
 	b := Book{filepath.Join(t.TempDir(), MembersFile), api.ID{1}, []string{"b:1", "a:1"}}
 	if got := b.Load(); got != nil {

@@ -77,7 +77,8 @@ func TestSlowAgent(t *testing.T) {
 	})
 }
 
-// The simulator leaves many fields zero, and has no Turin.
+// Every field of an SEV-SNP report survives the conversion to the agent's JSON and back. The test builds its own reports, because the
+// simulator leaves many fields zero and has no Turin.
 func TestEveryReportFieldSurvives(t *testing.T) {
 	for family, product := range map[uint8]snp.Product{0x19: snp.Genoa, 0x1a: snp.Turin} {
 		tcb := func(n uint8) snp.TCB {

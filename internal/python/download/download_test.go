@@ -178,7 +178,8 @@ func TestMirrorWithASignedQuery(t *testing.T) {
 	}
 }
 
-// The test calls only Current, which has no code for the network. So it asks no server, even if a guard is broken.
+// If downloads are disabled, the error gives the reason and the URL for a manual download. The test calls only Current, which has no
+// network code, so it contacts no server even if a guard is broken.
 func TestWhenNothingIsDownloaded(t *testing.T) {
 	published := releaseURLPrefix + Pinned().String()[:12] + "/" + fileName(Pinned())
 	for want, env := range map[string]map[string]string{

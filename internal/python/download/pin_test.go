@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// The test compares the sources, and not the result of a build: that also depends on Debian's compiler. deploy/downloads compares the result.
+// The pin must list the current hashes of the files in deploy/python. The test does not build the interpreter, because the result also
+// depends on Debian's compiler. deploy/downloads checks that result.
 func TestPinIsOfTheseSources(t *testing.T) {
 	root, lines := os.DirFS("../../.."), []string{Pinned().String() + "  " + python.File}
 	err := fs.WalkDir(root, "deploy/python", func(name string, d fs.DirEntry, err error) error {

@@ -8,7 +8,7 @@ import (
 
 type embedded struct{}
 
-// A checker that cannot fail proves nothing: each field but the first ones breaks one rule.
+// The fields Old, New and Newest are valid. Each of the others breaks one rule, which the checker must name.
 func TestCheckerFindsEachBrokenRule(t *testing.T) {
 	t.Parallel()
 	type message struct {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The clock rereads its offset at each call, and treats an invalid one as zero.
+// The clock rereads its offset, in seconds, at each call. An offset that is malformed or exceeds ten years counts as zero.
 func TestHostClock(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clock")

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// TestQuoteTime: the setting reaches the machine, and what Linux would not wait for is refused.
+// QuoteTime delays the simulated machine's quotes. A negative value, or one above maxQuoteTime, is refused.
 func TestQuoteTime(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -10,6 +10,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
+// CheckRegisters accepts exactly the linearizable histories. Each operation has the times of its call and return, then the value that it
+// writes, if any, and its result. A return time of 0 means an unknown outcome. An append returns the new value, and a swap the old one.
 func TestHistoryChecker(t *testing.T) {
 	t.Parallel()
 	op := func(op Op, call_, ret int64, value, out string) porcupine.Operation {
@@ -62,7 +64,7 @@ func TestHistoryChecker(t *testing.T) {
 	}
 }
 
-// TestManyUnknownWritesAreDecided: their order follows from what was seen in the end; there are more of them than can be tried.
+// Forty appends with unknown outcomes have too many orders to try. The checker must infer their order from the final read.
 func TestManyUnknownWritesAreDecided(t *testing.T) {
 	t.Parallel()
 	var h History
@@ -115,7 +117,8 @@ func TestDecided(t *testing.T) {
 	}
 }
 
-// randomHistory is a history of n operations on one register, of which one write in unknown has no known outcome. Some answers are wrong.
+// randomHistory returns n operations on one register. Each write has an unknown outcome with probability 1/unknown. If n is below 20,
+// some results may be wrong.
 func randomHistory(r *rand.Rand, n, unknown int) (ops []porcupine.Operation) {
 	state, at := "", int64(0)
 	for i := range n {
