@@ -320,6 +320,7 @@ func TestAppInAnSNPGuest(t *testing.T) {
 }
 
 // One build can run with and without Config.Policy, for example if it reads the policy from a signed file.
+// With the policy, it still gets the key that it has handed over. A failure to list its own keys must be reported, not ignored.
 func TestHandedOverBuildWithAPolicyNeedsItsKeyList(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -348,6 +349,8 @@ func TestHandedOverBuildWithAPolicyNeedsItsKeyList(t *testing.T) {
 	}
 }
 
+// A build has recorded two key names only in its local list, and then runs with Config.Policy. The key "db" must still be handed over. The
+// name "contested" has meanwhile received the policy's key, and must keep it.
 func TestHandedOverBuildWithAPolicyReadsItsLocalKeyList(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)

@@ -51,7 +51,8 @@ func TestOpeningOneStoreDoesNotBlockOthers(t *testing.T) {
 	}
 }
 
-// Two goroutines open a map each, and the first applies an acceptance. It needs the state of the second map, whose files are locked.
+// Two goroutines each open a map, and the first applies the acceptance of a restore. For that it needs the state of the second map, which the
+// other goroutine has locked. It must get that state from the other goroutine, without a deadlock.
 func TestAcceptanceGetsTheStateOfAMapThatIsBeingOpened(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

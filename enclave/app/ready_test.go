@@ -39,7 +39,8 @@ func (f *faultyTable) Remove(ctx context.Context, store string) error {
 	return f.Table.Remove(ctx, store)
 }
 
-// An instance that cannot write names the part without an address, logs it once, and becomes ready again.
+// An instance that cannot write reports whether its database or its disk is at fault, without revealing an address. It logs one line for the
+// failure and one for the recovery.
 func TestNotReadyWithoutWrites(t *testing.T) {
 	t.Parallel()
 	for fault, part := range map[string]string{"away": "database", "read-only": "database", "full": "database", "no directory": "disk"} {

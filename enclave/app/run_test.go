@@ -22,7 +22,7 @@ func (h sighupWriter) Write(p []byte) (int, error) {
 	return h.Writer.Write(p)
 }
 
-// TestMainOutlivesItsTerminal runs Main in a process of its own.
+// Main must survive SIGHUP. It runs in a child process without a cluster file, so it must end with its own error, not by the signal.
 func TestMainOutlivesItsTerminal(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("APP_TEST_MAIN") != "" {

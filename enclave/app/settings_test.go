@@ -7,6 +7,8 @@ import (
 	"testing"
 )
 
+// Environment files can leave quotes and carriage returns in values, and the app removes them. An existing data directory whose name has the
+// carriage return stays in use. An unexpanded ~ or variable is refused.
 func TestSettingsFromEnvFilesAreCleaned(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -28,6 +28,7 @@ func newStartCountingApp(site *apptest.Site, table persist.Table, name, mapName 
 	}}
 }
 
+// Two apps share a directory or database, and their app and map names join to the same store name. Each must keep its own data.
 func TestStoreNameConflictBetweenApps(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)

@@ -149,7 +149,7 @@ func TestHostChangesDocuments(t *testing.T) {
 		"no collateral":            {changed("collateral", nil), attested.ErrDocument},
 		"no quote":                 {changed("quote", nil), new(attest.Error)},
 		"an enclave of its own":    {spy, denied},
-		"an enclave that it reads": {open, denied},
+		"an enclave that it reads": {open, denied}, // a debug enclave
 		"something else":           {[]byte("<html>"), attested.ErrDocument},
 		"nothing":                  {nil, attested.ErrDocument},
 		"too much":                 {append(honest, strings.Repeat(" ", attested.MaxDocument)...), attested.ErrDocument},
@@ -249,13 +249,14 @@ func TestChallengesDoNotMonopolizeTheQuotingDevice(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if took := time.Since(start); took != 19*time.Second {
+		if took := time.Since(start); took != 19*time.Second { // ten quotes, and nine pauses of equal length
 			t.Errorf("ten quotes of a second each came within %v", took)
 		}
 		time.Sleep(time.Second) // the last pause
 	})
 }
 
+// A Source renews its document after an hour. If the device fails, it serves the old document, and does not retry at once.
 func TestDocumentsAreRenewed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -271,9 +272,9 @@ func TestDocumentsAreRenewed(t *testing.T) {
 		}
 	})
 	for _, step := range []struct {
-		after  time.Duration
-		broken bool
-		quotes int
+		after  time.Duration // the time since the previous step
+		broken bool          // the device fails in this step
+		quotes int           // the expected number of quote requests so far
 	}{{0, false, 1}, {59 * time.Minute, false, 1}, {time.Minute, false, 2}, {time.Hour, true, 3}, {time.Second, true, 3}, {time.Minute, false, 4}, {time.Minute, false, 4}} {
 		at, broken = at.Add(step.after), step.broken
 		if raw, err := s.Document(t.Context()); err != nil || raw == nil || quotes != step.quotes {
@@ -323,6 +324,8 @@ func FuzzVerify(f *testing.F) {
 	})
 }
 
+// EDG_EGO_PREMAIN marks a start through 'ego marblerun', where the host chooses the enclave's environment and files. Such an enclave must not
+// attest a key.
 func TestMarbleStartGetsNoSource(t *testing.T) {
 	t.Setenv("EDG_EGO_PREMAIN", "0")
 	if _, err := attested.NewSource(attested.Config{}); !errors.Is(err, startcheck.ErrMarbleRun) {

@@ -85,6 +85,7 @@ func TestDocumentsOfAWSAreRenewed(t *testing.T) {
 	})
 }
 
+// While the device is broken, a Source serves its old document until that expires, and then returns the device's error.
 func TestAWSDocumentExpires(t *testing.T) {
 	onAWS(t, nil, func(t *testing.T, a *awsApp) {
 		kept, err := a.Document(t.Context())

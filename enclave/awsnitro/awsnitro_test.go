@@ -107,6 +107,7 @@ func TestMessagesMatchNSMLibrary(t *testing.T) {
 	}
 }
 
+// Quote refuses each wrong response of the device. The table's keys are texts that the errors must contain.
 func TestWrongAnswers(t *testing.T) {
 	t.Parallel()
 	world, data := newWorld(), [64]byte{1}
@@ -135,6 +136,9 @@ func TestWrongAnswers(t *testing.T) {
 func TestInstanceNamesTheCause(t *testing.T) {
 	t.Parallel()
 	type kernel = *fakenitro.Kernel
+	// refuse makes the TPM answer a command with an error code. The commands are NV_DefineSpace (0x12a), NV_Write (0x137), NV_Read (0x14e) and
+	// AWS's own (0x20000001). The codes are TPM_RC_NV_SPACE (0x14b), BAD_AUTH (0x9a2), LOCKOUT (0x921), COMMAND_CODE (0x143) and FAILURE
+	// (0x101).
 	refuse := func(command, code uint32) func(kernel) {
 		return func(k kernel) { k.TPM.Refusals = map[uint32]uint32{command: code} }
 	}
@@ -166,10 +170,11 @@ func TestInstanceNamesTheCause(t *testing.T) {
 	}
 }
 
+// Quote removes an NV index that an earlier crash has left in the TPM, but never another program's index.
 func TestLeftovers(t *testing.T) {
 	t.Parallel()
 	k := newKernel(t, newWorld(), enclave.NitroTPM)
-	k.TPM.Refusals = map[uint32]uint32{0x122: 0x101} // nothing is removed, as in a crash
+	k.TPM.Refusals = map[uint32]uint32{0x122: 0x101} // NV_UndefineSpace fails, so the index stays, as after a crash
 	if _, err := quoteOn(t.Context(), k, enclave.NitroTPM, [64]byte{1}); err != nil || len(k.TPM.Indexes) != 1 {
 		t.Fatalf("a quote without cleanup left the indexes %v, error %v; want one index and no error", k.TPM.Indexes, err)
 	}
@@ -185,6 +190,7 @@ func TestLeftovers(t *testing.T) {
 	}
 }
 
+// Another program has the TPM open. Quote waits until that program closes it, the caller's deadline passes, or busyLimit is reached.
 func TestBusyDevice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -214,7 +220,8 @@ func TestBusyDevice(t *testing.T) {
 	})
 }
 
-// The host of a guest plays AWS's devices, and relays genuine documents of its own instance.
+// The host of another kind of confidential VM could emulate AWS's devices, and relay genuine documents of its own instance. So the devices are
+// refused in such a VM, and also if the files that would reveal one cannot be read.
 func TestRelayedDeviceIsRefused(t *testing.T) {
 	t.Parallel()
 	world := newWorld()

@@ -28,7 +28,8 @@ type otherDevice struct {
 
 func (k otherDevice) Open(string) (io.ReadWriteCloser, error) { return k.open() }
 
-// swtpm refuses AWS's size, as a t3 does. With a smaller index, it takes every step but AWS's command.
+// swtpm refuses an NV index of the size that AWS needs, as a t3 instance does. With a smaller index, every step works except AWS's own
+// command.
 func TestSWTPM(t *testing.T) {
 	t.Parallel()
 	open := swtpmtest.Start(t)
@@ -73,8 +74,8 @@ func TestSWTPM(t *testing.T) {
 	}
 }
 
-// A read of /dev/tpm0 does not wait for the answer. Here the device is a socket with the same habit, and its first answer is slow.
-// The test is not parallel, because it ends a thread, which could be the parent of another test's swtpm.
+// A read of /dev/tpm0 does not block until the response is ready, so Quote must wait for it. A socket with a slow first response simulates
+// that. The test is not parallel, because it ends a thread, which could be the parent of another test's swtpm.
 func TestNonBlockingTPMDevice(t *testing.T) {
 	k := newKernel(t, newWorld(), enclave.NitroTPM)
 	behind, err := k.Open(tpmDevice)

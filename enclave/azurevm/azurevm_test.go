@@ -36,7 +36,7 @@ type vm struct {
 	service    func(r *http.Request) (any, error) // nil: as Azure's
 	vendor     string                             // of the firmware
 	flags      string                             // of the processor
-	sevGuest   error                              // of reading the sign of an SEV-SNP guest; nil: it does not exist
+	sevGuest   error                              // the error of reading /sys/devices/platform/sev-guest; nil means ENOENT
 
 	renew    func()    // makes the paravisor's next report; nil: it makes none after the first
 	renewed  time.Time // when it made the last one
@@ -155,11 +155,12 @@ func (c *fakeTPM) Write(b []byte) (int, error) {
 	}
 	switch code {
 	case 0x169: // NV_ReadPublic
+		// Index 0x01400001 has the paravisor's report, and 0x01400002 the guest's user data.
 		index, size := be.Uint32(rest), 2600
 		if index == 0x01400002 && c.vm.userData != nil {
 			size = len(c.vm.userData)
 		} else if index != 0x01400001 {
-			status = 0x18b
+			status = 0x18b // TPM_RC_HANDLE
 			break
 		}
 		public := be.AppendUint32(nil, index)
@@ -341,7 +342,7 @@ func TestUnresponsiveServiceDoesNotBlockCallers(t *testing.T) {
 	}
 }
 
-// The host's service makes a genuine quote of a TD of the host's, over the same data.
+// The host's quoting service returns a genuine quote with the right report data, but from the host's own TD. Quote must refuse it.
 func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureTDX)
@@ -362,7 +363,8 @@ func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 	}
 }
 
-// The host of a guest of TDX or SEV-SNP plays a TPM, and relays the answers of its own VM on Azure.
+// The host of an ordinary TDX or SEV-SNP guest could emulate a TPM, and relay the responses of its own VM on Azure. Open must refuse such a
+// guest, but accept an Azure VM even if a sandbox hides /sys.
 func TestRelayedTPMIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureSNP)

@@ -41,6 +41,7 @@ func forBothVendors(t *testing.T, test func(t *testing.T, v *vm)) {
 	}
 }
 
+// With BoundReport, each quote waits for a new hardware report that is bound to its report data.
 func TestBoundReports(t *testing.T) {
 	forBothVendors(t, func(t *testing.T, v *vm) {
 		asked := 0
@@ -59,7 +60,7 @@ func TestBoundReports(t *testing.T) {
 			t.Errorf("three quotes took %v, and %d requests to the host", took, asked)
 		}
 
-		// Another program shows the last report beside its own quotes. It neither waits nor writes.
+		// A program without BoundReport uses the last report. It neither waits nor writes to the index, and its evidence is not bound.
 		other, written := v.openTEE(t), string(v.userData)
 		begun = time.Now()
 		if v.isBound(t, other, [64]byte{9}) || time.Since(begun) != 0 || string(v.userData) != written {
@@ -68,7 +69,8 @@ func TestBoundReports(t *testing.T) {
 	})
 }
 
-// Other programs of the VM use the same index, and take the paravisor's next report.
+// Other programs in the VM can overwrite the user data, or cause a new report in the middle of a read. Quote must retry until it has a whole
+// report for its own data.
 func TestBindingBesideOtherPrograms(t *testing.T) {
 	forBothVendors(t, func(t *testing.T, v *vm) {
 		tee := v.bindingTEE(t)
@@ -116,7 +118,8 @@ func TestNoBoundReport(t *testing.T) {
 	})
 }
 
-// The host's service answers for another report. Such an answer is never kept, and never replaces a good one.
+// The host's service returns certificates or a TD quote that belong to another report. Such a response is never cached, and never replaces a
+// good one.
 func TestWrongAnswerIsNotKept(t *testing.T) {
 	forBothVendors(t, func(t *testing.T, v *vm) {
 		ak, err := v.pki.AK()

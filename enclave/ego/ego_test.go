@@ -135,7 +135,8 @@ func TestQuoteRefusesMalformedReports(t *testing.T) {
 	}
 }
 
-// The host answers with a genuine quote over the right data that an enclave of its own has made.
+// The host returns a genuine quote with the right report data, but from its own enclave. Quote must notice a difference in any field of the
+// identity. The numbers are the fields' offsets in an SGX report.
 func TestQuoteOfAnotherEnclave(t *testing.T) {
 	for name, at := range map[string]int{"debug": 48, "code": 64, "signer": 128, "product": 256, "version": 258} {
 		f := &fakeRuntime{key: goodKey(), self: func(body []byte) { body[at] ^= 2 }}
@@ -289,6 +290,7 @@ func FuzzStrip(f *testing.F) {
 }
 
 // With 'ego marblerun', the host chooses the enclave's environment and files, including the final value of the marker.
+// So open must refuse whenever the marker EDG_EGO_PREMAIN is set, whatever its value.
 func TestOpenRefusesMarbleStart(t *testing.T) {
 	if _, err := open(&fakeRuntime{key: goodKey()}); err != nil {
 		t.Fatalf("an ordinary start: %v", err)

@@ -173,6 +173,7 @@ func TestCommitWithUnknownOutcome(t *testing.T) {
 	wantError(t, err, fs.ErrNotExist)
 
 	journal()
+	// Now the response to the retry is lost too.
 	register.Lose(2)
 	wantError(t, f.RemoveSync("journal"), persist.ErrFailed)
 	if _, err = f.Stat("journal"); err == nil || errors.Is(err, fs.ErrNotExist) {

@@ -20,13 +20,13 @@ func (f *FS) Hurry() {
 // Settle waits for the removals that Open began.
 func (f *FS) Settle() { f.s.sweeper.Wait() }
 
-// Forget makes the process forget that it has f open.
+// Forget removes f from the process's list of open file systems, so that a test can open it again as a second process would.
 func Forget(f *FS) *FS {
 	f.s.unmarkInUse()
 	return f
 }
 
-// CutOnly is the first half of Truncate, after which a crash may come.
+// CutOnly sets the file's size but leaves the chunks beyond it, as a crash in the middle of Truncate would.
 func (f *File) CutOnly(size int64) error {
 	return f.changeContents(func(o *op, a attr) (attr, error) { return o.resize(f.node, a, size) })
 }

@@ -57,7 +57,7 @@ func TestAttributesHaveBounds(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, tc := range map[string]struct {
-		at    int
+		at    int // the offset in the record at which the bytes are replaced
 		bytes []byte
 	}{
 		"a flag": {0, []byte{0x80}}, "a mode that is no permission": {1, []byte{0x02, 0}}, "a negative size": {3, []byte{0x80}},

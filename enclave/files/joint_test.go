@@ -23,7 +23,7 @@ type jointStores struct {
 	m, fileMap *persist.Map // the latter has the files
 }
 
-// whereFiles says where the files of a transaction lie.
+// whereFiles lists the two layouts. The value is true if the files are in the transaction's own map.
 var whereFiles = map[string]bool{"in the map of the transaction": true, "in another map": false}
 
 func newJointStores(t testing.TB, disk *persisttest.Files, same bool) jointStores {
@@ -143,8 +143,8 @@ func TestTransaction(t *testing.T) {
 	}
 }
 
-// TestTransactionPowerLoss stops the disk at each of its operations while transactions change a map and files. Both are then of the same
-// transaction: the last that was acknowledged, or the one after.
+// TestTransactionPowerLoss cuts the power at each disk operation while transactions change a map and files. Both must then show the same
+// transaction: the last acknowledged one, or the next.
 func TestTransactionPowerLoss(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -235,7 +235,8 @@ func TestTransactionAndOthers(t *testing.T) {
 				mustSucceed(t, p.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error {
 					mustSucceed(t, append1(f, "both"), f.WriteFile("by the transaction", nil, 0o600), f.Rename("a", "b/a"))
 					mustSucceed(t, p.fs.WriteFile("by others", nil, 0o600))
-					wantError(t, append1(p.fs, "both"), files.ErrBusy) // as if the handler did it, which would wait for itself
+					wantError(t, append1(p.fs, "both"), files.ErrBusy) // a handler that bypasses its own transaction gets an error instead of a deadlock
+					// Committing outside changes needs the files' map, which is busy only if it is the transaction's map.
 					if err := p.fs.Sync(); errors.Is(err, files.ErrBusy) != same {
 						t.Errorf("making the changes of others durable meanwhile: %v", err)
 					}

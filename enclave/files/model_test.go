@@ -114,7 +114,7 @@ func (w *modelTest) runPathOperation(t *rapid.T) {
 	}
 }
 
-// writeFile replaces the model's file as package files does: by another one.
+// writeFile compares WriteFile. In the model it renames a new file over the old one, because package files replaces the file too.
 func (w *modelTest) writeFile(t *rapid.T) {
 	p, data, perm := drawPath(t), bytesOf(t), perms.Draw(t, "perm")
 	theirs := func() error {

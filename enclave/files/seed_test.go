@@ -2,7 +2,8 @@ package files_test
 
 import "flag"
 
-// Some seeds never reach a read that succeeds, which TestMatchesTheOperatingSystem wants. The flag -rapid.seed overrides this one.
+// The seed is fixed because TestMatchesTheOperatingSystem requires a successful read, which some seeds never produce. The flag -rapid.seed
+// overrides it.
 func init() {
 	if err := flag.Set("rapid.seed", "1"); err != nil {
 		panic(err)

@@ -96,6 +96,8 @@ func TestOthersDoNotSeeACommitThatFails(t *testing.T) {
 	})
 }
 
+// A transaction truncates a file, which another goroutine opens during the commit. The commit fails, so an append through that handle must
+// follow the original contents.
 func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, m, f := onSlowDisk(t)
@@ -117,6 +119,8 @@ func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
 	})
 }
 
+// A transaction creates a file, and another goroutine opens the same name with O_CREATE during the commit. The commit fails, but the other
+// goroutine's file and its synced write must remain.
 func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, m, f := onSlowDisk(t)
@@ -206,6 +210,8 @@ func (r *heldSwap) Swap(ctx context.Context, version uint64, digest [32]byte) er
 	return r.Register.Swap(ctx, version, digest)
 }
 
+// A transaction's commit also carries the pending changes of other users. Their Sync must not return before the register has confirmed that
+// commit, because the host could still roll it back.
 func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, register := persisttest.NewFiles(), new(heldSwap)
@@ -255,7 +261,8 @@ func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 	})
 }
 
-// unknownOutcomeFixture is a file system whose ledger does not know how its last transaction has ended.
+// unknownOutcomeFixture is a file system whose last transaction has an unknown outcome. The transaction ran in the map ledger, and the files
+// are in the map own.
 type unknownOutcomeFixture struct {
 	ledger, own *persist.Map
 	with        files.Options
@@ -302,7 +309,7 @@ func (u *unknownOutcomeFixture) wantBothOrNone(t *testing.T) {
 	}
 }
 
-// lateTable gets one commit after its sender has given up.
+// lateTable fails all commits while cut is set. Calling arrive applies the first of them later.
 type lateTable struct {
 	persist.Table
 	cut    bool
@@ -319,6 +326,8 @@ func (l *lateTable) Commit(ctx context.Context, store string, c *persist.Commit)
 	return errors.New("the connection has ended")
 }
 
+// A commit reaches the database only after its sender has given up and tried to reopen the file system. The transaction's map entry and its
+// file must both exist, or neither.
 func TestLedgerWhoseCommitIsLate(t *testing.T) {
 	table := &lateTable{Table: new(persisttest.Table)}
 	o := storeOptions(t, nil)

@@ -33,6 +33,8 @@ func putEntry(t testing.TB, m *persist.Map, key string, value []byte) {
 	mustSucceed(t, m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte(key), value) }))
 }
 
+// Open refuses invalid options, a prefix with other data, a prefix that overlaps an open file system, a later format, and a truncated version
+// record.
 func TestOpenRefuses(t *testing.T) {
 	t.Parallel()
 	ctx, m := t.Context(), newMap(t)
@@ -69,7 +71,7 @@ func TestSecondProcessGetsErrTaken(t *testing.T) {
 	m := newMap(t)
 	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync())
-	other := files.Forget(f) // this process does not know that it has it open
+	other := files.Forget(f) // from now on, it stands for another host's file system
 	g := openFS(t, m, noAutoCommit)
 	mustSucceed(t, g.WriteFile("b", []byte("2"), 0o600), g.Sync())
 	mustSucceed(t, other.WriteFile("c", []byte("3"), 0o600))
@@ -428,8 +430,8 @@ func TestLocks(t *testing.T) {
 	mustSucceed(t, <-waiting)
 }
 
-// TestConcurrentWritesAreAtomic has many goroutines use the same few files. Each write is one byte repeated, so a reader that sees
-// two bytes in a record saw half of a write.
+// TestConcurrentWritesAreAtomic has several goroutines use the same few files. Each write fills a record with one byte value, so two different
+// values in a record reveal a partial write.
 func TestConcurrentWritesAreAtomic(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)

@@ -235,6 +235,7 @@ func (f fixedSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) 
 	return f.signature, nil
 }
 
+// Answers to a message open only once and in order, and only for that message.
 func TestAnswersHaveAnOrder(t *testing.T) {
 	t.Parallel()
 	id, from := identityOf(t, X25519), newTestSender(t)
@@ -308,6 +309,7 @@ func TestLimitsOfLetters(t *testing.T) {
 	if body, err := l.Body(3); !errors.Is(err, ErrTooLarge) || body != nil {
 		t.Errorf("a body over the limit: %q, %v", body, err)
 	}
+	// Each of these lengths ends within the header, the envelope or the encapsulated key.
 	for _, n := range []int{0, 1, 3, 4, 100, 4 + MaxEnvelope, 4 + MaxEnvelope + 31} {
 		if _, _, err := openLetter(id, letter[:n]); !errors.Is(err, ErrFormat) {
 			t.Errorf("%d bytes of a message: %v", n, err)
@@ -326,7 +328,7 @@ func (b brokenReader) Read([]byte) (int, error) { return 0, b.error }
 func TestZeroValuesOfLettersDeny(t *testing.T) {
 	t.Parallel()
 	id, from := identityOf(t, X25519), newTestSender(t)
-	low := mustGet[*Recipient](t)(ParseRecipientOf(X25519, make([]byte, 32)))
+	low := mustGet[*Recipient](t)(ParseRecipientOf(X25519, make([]byte, 32))) // a point of low order
 	_, err1 := NewSender(nil)
 	_, _, err2 := new(Sender).Seal(id.Recipient(), nil, NewHeading("t"), nil)
 	_, _, err3 := from.Seal(nil, nil, NewHeading("t"), nil)

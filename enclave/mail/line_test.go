@@ -43,6 +43,7 @@ func exchangeMessages(t testing.TB, id *Identity, l *Line, body string) (request
 	return request, reply, opener
 }
 
+// Concurrent requests on one Line share a single key agreement in each direction.
 func TestLine(t *testing.T) {
 	t.Parallel()
 	id := newTestIdentity(t)

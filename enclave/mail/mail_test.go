@@ -210,6 +210,7 @@ func TestPaddingIsStrict(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The padded form is the reply key, a 4-byte length, the body, and zeros.
 	edit := func(i int, v byte) []byte { b := slices.Clone(good); b[i] = v; return b }
 	for name, b := range map[string][]byte{
 		"nil": nil, "prefix cut": good[:prefixSize-1], "bucket cut": good[:512], "two buckets": append(slices.Clone(good), good...),

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// table is a Table in memory, as a transaction of enclave/persist is one on files.
+// table is an in-memory Table. An app would use a transaction of enclave/persist.
 type table map[string][]byte
 
 func (t table) Get(key []byte) ([]byte, bool, error) { v, ok := t[string(key)]; return v, ok, nil }

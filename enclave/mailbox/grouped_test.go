@@ -115,6 +115,8 @@ func (p partner) Done(outcome error) {
 	}
 }
 
+// Sixteen concurrent messages need two register swaps if their topic is grouped or has no handler: one for the first message, and one for the
+// rest. A handler that must see a confirmed state needs one swap for each message.
 func TestLettersShareCommits(t *testing.T) {
 	t.Parallel()
 	var joined atomic.Int64
@@ -125,8 +127,8 @@ func TestLettersShareCommits(t *testing.T) {
 	for name, test := range map[string]struct {
 		topic     string
 		grouped   bool
-		first     func(context.Context, *mailbox.Tx) error
-		confirmed bool // the handler goes on with a confirmed state
+		first     func(context.Context, *mailbox.Tx) error // what the handler does before it writes, if anything
+		confirmed bool                                     // the number that the handler has read must then be confirmed
 		swaps     int64
 	}{
 		"grouped":           {"count", true, nil, false, 2},
@@ -166,7 +168,8 @@ func TestLettersShareCommits(t *testing.T) {
 	}
 }
 
-// The first message is written but not confirmed. The others have read its changes, and one is refused because of them.
+// The first of 16 messages is written, but the register does not confirm it. The others have read its changes, and one is refused because of
+// them. Every sender must be told that the outcome is unknown. After a restart, only the first message has been applied.
 func TestFailedCommitReportsEachSendersOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -17,7 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Many errors and panics of Go's own packages quote their input, and the host reads the log.
+// The host reads the log, and many errors and panics of Go's own packages quote their input. So a handler's failure must be logged without the
+// message's body or sender.
 func TestLogHasNoContents(t *testing.T) {
 	t.Parallel()
 	const contents = "(4711-my-secret"
@@ -27,7 +28,7 @@ func TestLogHasNoContents(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		topic mailbox.Topic
-		says  string
+		says  string // a text that the log must contain, to identify the failure
 	}{
 		"an error": {mailbox.Topic{Handle: func(_ context.Context, _ *mailbox.Tx, l *mailbox.Letter) error { return number(l) }}, "*strconv.NumError"},
 		"a full store": {mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {

@@ -43,6 +43,7 @@ func echoBody(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	return tx.Answer(l, l.Body)
 }
 
+// newTestApp starts an app with two topics. "echo" answers at once. "later" has no handler, so its messages wait for Next.
 func newTestApp(t testing.TB, change func(*mailbox.Config)) *testApp {
 	t.Helper()
 	id, err := mail.NewIdentity(randomKey(t))
@@ -193,6 +194,8 @@ func joinBodies(posts []wire.Post) string {
 	return strings.Join(all, " ")
 }
 
+// A handler's response commits together with its message. If the handler refuses or fails, its changes are undone, and the message is recorded
+// as void, so that the host cannot deliver it again.
 func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	t.Parallel()
 	refuse, fail := &mailbox.Refusal{Text: "we sell no chairs"}, errors.New("secret detail")
@@ -294,6 +297,8 @@ func TestHostCannotReplayOrReorderMessages(t *testing.T) {
 	}
 }
 
+// Next returns the oldest waiting message, but only one of each sender at a time. Unacknowledged messages and unfetched responses survive a
+// restart.
 func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
@@ -386,6 +391,7 @@ func TestSendersDetectAStoreRollback(t *testing.T) {
 	}
 }
 
+// After two rotations, the mailbox accepts messages to both its first and its newest key, in one sequence.
 func TestKeysAreRotated(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
@@ -485,6 +491,7 @@ func TestReplayOfAForgottenSenderIsRefused(t *testing.T) {
 		t.Fatalf("the second delivery = %q, want Duplicate", code)
 	}
 	born := o.now
+	// Nine days later Ada counts as idle, and Bob's message evicts her.
 	o.now = born.AddDate(0, 0, 9)
 	bob := o.newSender()
 	bob.mustSend("later", "bob")
@@ -534,7 +541,7 @@ func TestSendersAndLimits(t *testing.T) {
 	if err := crowded.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrBusy) {
 		t.Errorf("no memory for a message: %v", err)
 	}
-	ada = nil
+	ada = nil // from now on, all senders are allowed
 	if reply := friend.deliverMessage(friend.nextHeading("echo"), "x"); reply.Code != wire.Full {
 		t.Errorf("a third thread: %+v", reply)
 	}

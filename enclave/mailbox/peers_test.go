@@ -26,7 +26,7 @@ type tableConn struct {
 	*persisttest.Table
 	cut   atomic.Bool
 	heads atomic.Int64 // counts the calls of Head
-	full  atomic.Int64 // commits that are refused, while reading works
+	full  atomic.Int64 // the number of further commits that fail, while reads still work
 }
 
 var errCut = errors.New("the line is cut")
@@ -225,12 +225,13 @@ func TestStoreIsOutOfReach(t *testing.T) {
 	for topic, want := range map[string]wire.Code{"echo": wire.OK, "later": wire.OK, "refused": wire.Refused, "late": wire.Refused} {
 		p := a.newSender()
 		h := p.nextHeading(topic)
-		a.conn.cut.Store(topic != "late")
+		a.conn.cut.Store(topic != "late") // on the topic "late", the handler cuts the connection
 		letter, _ := p.sealMessage(h, wire.LetterInfo, p.encodeFront()+"x")
 		var out bytes.Buffer
 		if err := a.Deliver(t.Context(), bytes.NewReader(letter), &out); !errors.Is(err, mailbox.ErrUnavailable) || out.Len() > 0 {
 			t.Errorf("%s: %v, and %d bytes of an answer", topic, err, out.Len())
 		}
+		// The contents are the encoding of an empty wire.Poll.
 		letter, _ = p.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, "\xa1\x02\x50"+strings.Repeat("\x00", 16))
 		if err := a.Poll(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
 			t.Errorf("%s: Poll = %v, want ErrUnavailable", topic, err)

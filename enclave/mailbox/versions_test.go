@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// forgeWithOldKey keeps the key agreement and the signature of a recorded message. Heading, answer key and body are new.
-// It uses the receiver's private key, and nothing of the sender's.
+// forgeWithOldKey forges a message from a recorded one, using only the receiver's old private key. It keeps the key agreement and the sender's
+// signature, and replaces the heading, the answer key and the body.
 func forgeWithOldKey(t *testing.T, old secret.Key, recorded []byte, info string, h mail.Heading, body []byte) ([]byte, *mail.Answers) {
 	t.Helper()
 	check := func(err error) {
@@ -62,7 +62,8 @@ func forgeWithOldKey(t *testing.T, old secret.Key, recorded []byte, info string,
 	return out.Bytes(), answers
 }
 
-// A build that has an old key of the app, and a recorded message, cannot write or poll in the name of its sender.
+// A revoked build has an old key of the app, and a recorded message. Once the sender has used the new key, that build cannot write or poll in
+// the sender's name.
 func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	t.Parallel()
 	oldKey := randomKey(t)
@@ -126,6 +127,7 @@ func newRotatedApp(t *testing.T) (o *testApp, newest *mail.Identity) {
 }
 
 // The host withholds a sender's message to the old key, so the app first hears of that sender under the new key.
+// The withheld message must then be rejected, even if the handler has refused the newer one.
 func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 	t.Parallel()
 	for _, topic := range []string{"echo", "refused"} {
@@ -141,6 +143,7 @@ func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 }
 
 // The host begins a poll and a message under the old key, and keeps both open until the sender has used the new key.
+// Both must then be rejected.
 func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -75,7 +75,8 @@ func TestNextWaitsForLetters(t *testing.T) {
 	})
 }
 
-// streamingApp is an app that takes and sends what is larger than its memory.
+// streamingApp handles messages as streams. If the body begins with "skip", it accepts without reading on, and with "deny" it refuses.
+// Otherwise it counts the bytes.
 type streamingApp struct {
 	taken  int64
 	closed bool
@@ -94,7 +95,7 @@ func (f *streamingApp) handleStream(_ context.Context, l *mailbox.Letter, conten
 	}
 	n, err := io.Copy(io.Discard, contents)
 	if err != nil {
-		return mailbox.Outcome{}, nil // an app that forgets errors
+		return mailbox.Outcome{}, nil // the handler ignores the error, so the mailbox must notice it
 	}
 	return mailbox.Outcome{
 		Commit: func(tx *mailbox.Tx) error { f.taken = n + 4; return tx.Post(l.Sender, l.Topic, []byte("thanks")) },
@@ -128,7 +129,7 @@ func TestStreams(t *testing.T) {
 	h := ada.last.Next()
 	for _, begin := range []string{"film", "skip"} {
 		letter, _ := ada.sealMessage(h, wire.LetterInfo, ada.encodeFront()+begin+long)
-		cut := letter[:4+32+20*(64<<10+16)]
+		cut := letter[:4+32+20*(64<<10+16)] // the header, the encapsulated key, and 20 whole chunks
 		if err := o.Deliver(t.Context(), bytes.NewReader(cut), io.Discard); !errors.Is(err, mail.ErrCut) {
 			t.Errorf("%s: a stream that was cut off: %v", begin, err)
 		}

@@ -74,7 +74,7 @@ func TestAcceptedBackup(t *testing.T) {
 		if s, err := m.Stats(); err != nil || s.AcceptedFrom == 0 || s.AcceptedFrom > s.Registered-4 {
 			t.Errorf("%s: three commits and an acceptance after the backup: %+v, %v", name, s, err)
 		}
-		register.Refuse = 2 // the machine stops between disk and register
+		register.Refuse = 2 // the swap and its retry fail, as if the machine had stopped after the disk write
 		if err := putEntries(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
 			t.Errorf("%s: a write that the register refuses = %v, want ErrFailed", name, err)
 		}
@@ -104,7 +104,7 @@ func TestAcceptedWithoutARegister(t *testing.T) {
 		"table": {Table: new(persisttest.Table), Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true},
 	} {
 		buildClosedStore(t, o)
-		for _, used := range []uint64{0, 2} {
+		for _, used := range []uint64{0, 2} { // the register's version before the store adopts it
 			register := new(persisttest.Register)
 			for v := range used {
 				if err := register.Swap(t.Context(), v+1, [32]byte{1}); err != nil {
@@ -149,8 +149,8 @@ func (r *restorableTable) restoreVersion(t *testing.T, version int) {
 	r.commits = r.commits[:version]
 }
 
-// Several hosts continue with a restored database, also one that has been idle since the backup and does not
-// know that the register has another number now.
+// Several hosts continue with a restored database once its state is accepted. That includes a host that has been idle since the backup, and so
+// has not seen the register advance. The same backup cannot be restored again without a new acceptance.
 func TestAcceptedBackupOfATable(t *testing.T) {
 	t.Parallel()
 	table, register := &restorableTable{Table: new(persisttest.Table)}, new(persisttest.Register)

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// buildClosedStore makes a store with some commits and closes it.
+// buildClosedStore creates a store, commits a=1, a=2 and a=3, and closes it.
 func buildClosedStore(t *testing.T, o persist.Options) {
 	t.Helper()
 	m := mustCreate(t, o)
@@ -58,6 +58,7 @@ func TestHostileHost(t *testing.T) {
 	}
 }
 
+// A store does not open with another key, or from a file that the host has copied to another store's name.
 func TestWrongKeyAndName(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -90,7 +91,7 @@ func TestTornCommitIsDropped(t *testing.T) {
 	crashed := files.Bytes("store.a")
 	m.Close()
 	closed := files.Bytes("store.a")
-	head := 1 + 4%2 // of version 4
+	head := 1 + 4%2 // the page with the head of version 4; heads alternate between pages 1 and 2
 	dropped := 0
 	for torn := 1; torn < len(crashed)/page; torn++ {
 		for _, cut := range []int{0, 512, page - 512} {
@@ -123,7 +124,7 @@ func TestTornCommitIsDropped(t *testing.T) {
 	}
 }
 
-// TestEveryChangedPageIsNoticed changes one bit at a time in a store that was closed.
+// TestEveryChangedPageIsNoticed flips one bit at a time in a closed store. Open must either fail, or return the newest contents.
 func TestEveryChangedPageIsNoticed(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -150,6 +151,8 @@ func TestEveryChangedPageIsNoticed(t *testing.T) {
 	}
 }
 
+// The host presents each earlier copy of a store, no store at all, and the newest copy with an unused register. Open must report a rollback
+// each time.
 func TestRegisterRevealsRollback(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
@@ -178,7 +181,7 @@ func TestRegisterRevealsRollback(t *testing.T) {
 	}
 	wantOpen(t, freshOptions(t, files, new(persisttest.Register)), persist.ErrRolledBack)
 	adopting := freshOptions(t, files, new(persisttest.Register))
-	adopting.AdoptRegister = true // is for stores that never had one
+	adopting.AdoptRegister = true // this option applies only to stores that never had a register
 	wantOpen(t, adopting, persist.ErrRolledBack)
 	if got := readContents(t, mustOpen(t, o)); got != "a=4" {
 		t.Fatalf("the newest state: %q", got)
@@ -228,6 +231,8 @@ func TestAdoptRegister(t *testing.T) {
 	}
 }
 
+// The host runs two instances on copies of one store. The first to commit wins. The other can then neither write nor read, and its copy no
+// longer opens.
 func TestRegisterRevealsForks(t *testing.T) {
 	t.Parallel()
 	register := new(persisttest.Register)
@@ -260,6 +265,8 @@ func TestRegisterRevealsForks(t *testing.T) {
 	}
 }
 
+// A failed register swap is retried once. If the retry fails too, the Map refuses further writes. The next Open keeps the commit, whether or
+// not the register had recorded it.
 func TestRegisterUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)

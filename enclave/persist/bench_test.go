@@ -119,7 +119,7 @@ func BenchmarkCommit(b *testing.B) {
 	}
 }
 
-// prepareBolt makes a bbolt database of n keys, and returns what changes one of them.
+// prepareBolt creates a bbolt database with n keys, and returns a function that overwrites a random one.
 func prepareBolt(b *testing.B, n int) (change func() error) {
 	db, err := bbolt.Open(filepath.Join(b.TempDir(), "bolt"), 0o600, nil)
 	if err != nil {

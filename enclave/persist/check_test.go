@@ -19,7 +19,7 @@ func TestReadOnly(t *testing.T) {
 	want := writeV1Store(t, old, oldRegister)
 	present, register := persisttest.NewFiles(), new(persisttest.Register)
 	buildClosedStore(t, freshOptions(t, present, register))
-	register.Refuse = 2 // a version that was written and not confirmed
+	register.Refuse = 2 // the next commit reaches the disk, but its swap and the retry fail
 	m := mustOpen(t, freshOptions(t, present, register))
 	_ = putEntries(t.Context(), m, "a", "4")
 	m.Close()

@@ -81,6 +81,7 @@ func TestCommitsApplyOnceOverAFaultyNetwork(t *testing.T) {
 			recorded = append(recorded, message)
 			fate, to, old, delay := random.IntN(5), committers[random.IntN(2)], recorded[random.IntN(len(recorded))], time.Duration(random.IntN(3000))*time.Microsecond
 			mu.Unlock()
+			// Besides the normal delivery, an earlier message and a duplicate of this one arrive late.
 			for _, m := range [][]byte{old, message} {
 				again.Go(func() {
 					time.Sleep(delay)
@@ -89,11 +90,11 @@ func TestCommitsApplyOnceOverAFaultyNetwork(t *testing.T) {
 					}
 				})
 			}
-			if fate == 0 {
+			if fate == 0 { // the request is lost
 				return nil, errDisconnected
 			}
 			answer, err := to.Serve(ctx, message)
-			if fate == 1 {
+			if fate == 1 { // the response is lost
 				return nil, errDisconnected
 			}
 			return answer, err
@@ -109,6 +110,7 @@ func TestCommitsApplyOnceOverAFaultyNetwork(t *testing.T) {
 				m := mustOpen(t, g.optionsUnder(h, fmt.Sprint(i)))
 				all.Go(func() {
 					for range rounds {
+						// Only store 2 gets the large padding.
 						if err := countUp(t.Context(), m, 70_000*(i/2)); err != nil {
 							t.Errorf("store %d: %v", i, err)
 						}

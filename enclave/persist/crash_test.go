@@ -151,15 +151,15 @@ func TestFailedOperationAtEveryStep(t *testing.T) {
 	}
 }
 
-// A write that fails and can be undone costs one
-// transaction, not the store.
+// If writing a page or the head fails, only that transaction fails. If the fsync fails, the state of the disk is unknown, and the Map stops
+// with ErrFailed.
 func TestFullDiskFailsOnlyTheTransaction(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	o := unsafeOptions(t, files)
 	m := mustCreate(t, o)
 	mustPut(t, m, "a", "1")
-	files.FailAt(1, false)
+	files.FailAt(1, false) // the first disk operation of the commit: its pages
 	err := putEntries(t.Context(), m, "a", strings.Repeat("2", 5000))
 	if !errors.Is(err, persisttest.ErrInjected) || errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("a failed write: %v", err)

@@ -32,7 +32,8 @@ func Whole(ctx context.Context, m *Map) error {
 	return nil
 }
 
-// Forge commits a change whose head claims to follow a state that the register holds, and closes the store.
+// Forge commits key=value with a forged head, and closes the store. The head claims to be version registered of the register, and to follow
+// the state with the digest prev.
 func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, value string) error {
 	defer m.Close()
 	tx, err := m.Begin(ctx)
@@ -48,7 +49,7 @@ func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, v
 	return m.commitVersion(ctx, tx.base, next, tx.tree)
 }
 
-// ClaimKeyVersion makes the next head of a store name a version of the key that it is not under.
+// ClaimKeyVersion labels the store's next head with the given key version, although the head is still encrypted with the current key.
 func ClaimKeyVersion(m *Map, version uint64) {
 	seal := *m.current.seal
 	seal.labelled, seal.keyVersion = true, version

@@ -15,7 +15,7 @@ import (
 type failedOverTable struct {
 	*persisttest.Table
 	old   atomic.Pointer[persisttest.Table]
-	stays atomic.Bool // nobody stops the old primary
+	stays atomic.Bool // the new primary cannot be found, so Lasting fails
 	mixed atomic.Bool // Lasting has a connection to the new primary, and the others still lead to the old one
 }
 
@@ -81,7 +81,8 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 	wantOpen(t, options, persist.ErrRolledBack)
 }
 
-// A host has several connections, and some of them can lead to the old primary while others have found the new one.
+// A page is missing during a read. If the read went to the former primary while the new one has the version, the error is ErrGone. If the
+// primary itself was restored from a backup, it is ErrRolledBack.
 func TestMissingPageIsCheckedOnThePrimary(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -115,13 +116,13 @@ func TestMissingPageIsCheckedOnThePrimary(t *testing.T) {
 	}
 }
 
-// The replaced primary knows nothing of a store that was made after the failover.
+// The former primary lacks a store that was created after the failover. Open must ask the new primary before it reports ErrNotFound.
 func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 	t.Parallel()
 	table := &failedOverTable{Table: new(persisttest.Table)}
 	options := tableOptions(t, table, new(persisttest.Register))
 	table.stays.Store(true)
-	wantOpen(t, options, persist.ErrNotFound) // the register says so, and the table need not write
+	wantOpen(t, options, persist.ErrNotFound) // the unused register proves this, so Open needs no primary
 	mustPut(t, mustCreate(t, options), "a", "1")
 
 	table.old.Store(new(persisttest.Table))
@@ -136,7 +137,8 @@ func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 	wantOpen(t, options, persist.ErrNotFound)
 }
 
-// The replaced primary has taken a commit that no standby got. The new primary has another version with that number, and nothing is damaged.
+// The former primary has a commit that no standby received, and the new primary has a different version with the same number. A read that
+// reaches the former primary must fail with ErrGone, because nothing is damaged.
 func TestAReplacedPrimaryWithItsOwnVersion(t *testing.T) {
 	t.Parallel()
 	table := &failedOverTable{Table: new(persisttest.Table)}

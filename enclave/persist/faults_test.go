@@ -80,6 +80,7 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 		"commit":     func(m *persist.Map) error { return putEntries(t.Context(), m, "stays/07", strings.Repeat("y", 1500)) },
 		"compaction": func(m *persist.Map) error { return m.Compact(t.Context()) },
 	} {
+		// The run with at = 0 has no fault, and counts the reads. felt counts the runs in which the fault caused an error.
 		reads, felt := 1, 0
 		for at := 0; at <= reads; at++ {
 			disk := &badReads{Files: files.Clone()}
@@ -125,7 +126,7 @@ func TestDamageIsLocal(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.Close()
-	felt := 0
+	felt := 0 // the damaged pages that Check reports
 	for at := range all.seen {
 		bad := files.Clone()
 		data := bad.Bytes("store.a")

@@ -51,6 +51,7 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 		m := mustCreate(t, unsafeOptions(t, disk))
 		n, err := 0, error(nil)
 		for value := strings.Repeat("x", size); ; n++ {
+			// Multiplying by a prime scatters the keys over the tree.
 			if err = putEntries(t.Context(), m, fmt.Sprintf("%08d", n*7919%1_000_003), value); err != nil {
 				break
 			}

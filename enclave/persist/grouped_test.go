@@ -20,7 +20,7 @@ import (
 type countingRegister struct {
 	persisttest.Register
 	reads, swaps atomic.Int64
-	away         atomic.Bool
+	away         atomic.Bool // while set, every swap fails
 }
 
 func (r *countingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
@@ -64,7 +64,8 @@ func incrementCounter(tx *persist.Tx) (int, error) {
 	return n + 1, errors.Join(err, tx.Put([]byte("n"), []byte(strconv.Itoa(n+1))))
 }
 
-// submitIncrement increments in a grouped transaction, and returns when its commit waits.
+// submitIncrement increments the counter in a grouped transaction, and returns as soon as its Commit blocks. The channel delivers the result
+// of Commit.
 func submitIncrement(t *testing.T, m *persist.Map) <-chan error {
 	t.Helper()
 	tx, err := m.BeginGrouped(t.Context())
@@ -80,6 +81,7 @@ func submitIncrement(t *testing.T, m *persist.Map) <-chan error {
 	return done
 }
 
+// Transactions that arrive during a commit share the next one. A reader sees none of their changes before the register has confirmed them.
 func TestGroupedTransactionsShareCommits(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
 		m := mustCreate(t, o)
@@ -117,6 +119,7 @@ func TestGroupedTransactionsShareCommits(t *testing.T) {
 	})
 }
 
+// Writers that write again right after each commit stay in one group, so a round costs about one swap. A single writer is not delayed.
 func TestRepeatingWritersShareOneCommitPerRound(t *testing.T) {
 	const rounds = 20
 	// write returns the swaps and the time that some writers need. Each one pauses a little before it writes again.
@@ -148,6 +151,8 @@ func TestRepeatingWritersShareOneCommitPerRound(t *testing.T) {
 	})
 }
 
+// The register fails during the first transaction's commit, so its outcome is unknown. The second and third transactions have read its change,
+// and must be aborted.
 func TestFailedGroupAbortsDependentTransactions(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
 		m := mustCreate(t, o)
@@ -199,6 +204,7 @@ type outcomePartner struct{ done chan error }
 func (outcomePartner) Prepare() error       { return nil }
 func (p outcomePartner) Done(outcome error) { p.done <- outcome }
 
+// A transaction with a partner, a plain Update and Close each wait for the pending grouped transactions. None of the six increments is lost.
 func TestPartnersAndOtherWritersCommitAlone(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, _ *countingRegister) {
 		m := mustCreate(t, o)
@@ -227,7 +233,8 @@ func TestPartnersAndOtherWritersCommitAlone(t *testing.T) {
 	})
 }
 
-// Two hosts write one store while swaps fail at random. Each confirmed increment has a number of its own, and no reader goes back in time.
+// Two hosts write to one store while swaps fail at random. No two confirmed increments return the same number, and no transaction sees a lower
+// number than one that was confirmed before it began.
 func TestGroupedWritersOfTwoHosts(t *testing.T) {
 	for seed := range uint64(10) {
 		synctest.Test(t, func(t *testing.T) {
@@ -250,7 +257,7 @@ func TestGroupedWritersOfTwoHosts(t *testing.T) {
 						if writes {
 							step = incrementCounter
 						}
-						tx, err := hosts[random.IntN(8)/7].BeginGrouped(t.Context())
+						tx, err := hosts[random.IntN(8)/7].BeginGrouped(t.Context()) // the second host gets one transaction in eight
 						if err != nil {
 							continue
 						}

@@ -44,8 +44,8 @@ func (f *oneFile) storeOptions(k secret.Key) (opts Options) {
 	return Options{Files: f, Name: "store", Key: k, NoFreshnessUnsafe: true}
 }
 
-// FuzzAuthenticHead seals whatever it gets as the newest head of a store. Only this package writes heads, but a fault in it, or a
-// later version, must not end the process or take its memory.
+// FuzzAuthenticHead encrypts arbitrary bytes with the real key, and stores them as the newest head. Only this package writes heads, but a head
+// from a faulty or later release must not cause a panic or exhaust memory.
 func FuzzAuthenticHead(f *testing.F) {
 	key, err := secret.New(bytes.Repeat([]byte{7}, 32))
 	if err != nil {

@@ -122,7 +122,7 @@ func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 	mustPut(t, m, "v", "1")
 	old, before := table.Clone(), new(persisttest.Register)
 	n, digest, err := g.ownRegister("a").Read(t.Context())
-	for i := range n {
+	for i := range n { // set the register "before" to the current version and digest
 		err = errors.Join(err, before.Swap(t.Context(), i+1, digest))
 	}
 	if err != nil {

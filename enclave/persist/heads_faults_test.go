@@ -125,7 +125,7 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 					t.Errorf("%s: an acknowledged commit is missing from %s", what, got)
 				}
 			}
-			if n := strings.Count(got, "="); n > acknowledged+3 {
+			if n := strings.Count(got, "="); n > acknowledged+3 { // besides those: the commit in flight, "old" and "next"
 				t.Errorf("%s: too many entries: %s", what, got)
 			}
 			next.Close()
@@ -192,15 +192,15 @@ func (l *misreportingTable) CommitAll(ctx context.Context, all []persist.StoreCo
 	n := l.asked.Add(1)
 	one := &persist.Refused{Stores: []string{all[n/8%uint64(len(all))].Store}}
 	switch n % 8 {
-	case 1: // done, and denied
+	case 1: // committed, but reported as refused
 		_ = l.Table.CommitAll(ctx, all)
 		return one
-	case 3: // refused without a reason
+	case 3: // refused although there is no conflict
 		return one
-	case 5: // done, and the answer is lost
+	case 5: // committed, but the response is lost
 		_ = l.Table.CommitAll(ctx, all)
 		return persisttest.ErrLost
-	case 7:
+	case 7: // the request is lost
 		return persisttest.ErrLost
 	}
 	return l.Table.CommitAll(ctx, all)

@@ -181,7 +181,7 @@ func TestHeads(t *testing.T) {
 		}
 		wantOpen(t, g.storeOptions(name(i), g.ownRegister(name(i))), persist.ErrRemoved)
 	}
-	// Another table, such as that of another site, has no store of that name, and gets none.
+	// Another table, such as that of another site, shares the stores' own registers. It must not create a second store with the same name.
 	other := newHeadsFixture(t, new(persisttest.Table))
 	other.own = g.own
 	if _, err := persist.Create(t.Context(), other.optionsUnder(other.mustOpenHeads(), name(0))); !errors.Is(err, persist.ErrExists) {
@@ -229,7 +229,7 @@ func TestRollbackOfHeadsYieldsNoOldData(t *testing.T) {
 	if many < len(past)*len(past) {
 		t.Errorf("%d mixtures were refused", many)
 	}
-	// A cluster that was recovered from an earlier state may have the store's own register again.
+	// A recovery of the cluster may bring back the store's own register. Even if that register names the old state, the heads refuse it.
 	g.table = newest.Clone()
 	g.table.(*persisttest.Table).PutBack("a", past[5])
 	old := wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
@@ -321,7 +321,7 @@ func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 			var open []*persist.Map
 			for host := range 5 {
 				o := g.storeOptions("a", own)
-				if host < 3 {
+				if host < 3 { // hosts 3 and 4 do not use the heads
 					o.Register = g.mustOpenHeads().Register("a", own, nil)
 				}
 				open = append(open, mustOpen(t, o))

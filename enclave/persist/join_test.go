@@ -27,6 +27,8 @@ func (p *partner) Done(outcome error) {
 	p.outcome = outcome
 }
 
+// A transaction prepares its partners in the reverse order of joining, and then reports the outcome to all of them, also after a failure. A
+// partner that joins twice is called once.
 func TestPartners(t *testing.T) {
 	t.Parallel()
 	disk, failed := persisttest.NewFiles(), errors.New("failed")
@@ -37,9 +39,9 @@ func TestPartners(t *testing.T) {
 	defer m.Close()
 	all := []string{"prepare b", "prepare a", "done a", "done b"}
 	for name, c := range map[string]struct {
-		fails, refuses error
-		disk           int
-		log            []string
+		fails, refuses error    // the errors of the transaction's function, and of Prepare in partner b
+		disk           int      // the disk operation that fails, or 0 for none
+		log            []string // the expected calls
 	}{
 		"it happens":                {log: all},
 		"the function fails":        {fails: failed, log: all[2:]},

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Between fork and exec, a child process has a copy of each descriptor. The duplicate stands for that copy.
+// Unlocking must release the lock even while a child process, between fork and exec, has a copy of its descriptor. Dup simulates that copy.
 func TestUnlockWhileAChildProcessStarts(t *testing.T) {
 	t.Parallel()
 	for _, shared := range []bool{false, true} {

@@ -30,6 +30,7 @@ func unsafeOptions(t testing.TB, files persist.Files) persist.Options {
 	return persist.Options{Files: files, Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true}
 }
 
+// freshOptions are options with the rollback register r.
 func freshOptions(t testing.TB, files persist.Files, r persist.Register) persist.Options {
 	return persist.Options{Files: files, Name: "store", Key: testKey(t, 'k'), Register: r}
 }
@@ -88,6 +89,7 @@ func readContents(t testing.TB, m *persist.Map) string {
 	return strings.Join(list, " ")
 }
 
+// wantOpen checks that Open fails with the given error.
 func wantOpen(t *testing.T, o persist.Options, want error) {
 	t.Helper()
 	m, err := persist.Open(t.Context(), o)

@@ -73,7 +73,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 		old := files.Clone()
 		files.FailAt(step, true)
 		m, err := persist.Open(t.Context(), freshOptions(t, files, register))
-		if step == 0 {
+		if step == 0 { // this run has no fault, and counts the disk operations
 			steps = files.Ops()
 			if err != nil || steps < 6 {
 				t.Fatalf("%d steps, %v", steps, err)

@@ -35,8 +35,8 @@ func TestMoveTo(t *testing.T) {
 	const entries = 40
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 300_000) } // 12 MB: several commits
 	for name, c := range map[string]struct {
-		commit, refuse, lose int // which commit fails; how many swaps are refused; how many responses are lost
-		moves                bool
+		commit, refuse, lose int  // which commit fails; how many swaps are refused; how many responses are lost
+		moves                bool // MoveTo must succeed
 	}{
 		"well": {moves: true}, "the first commit": {commit: 1}, "a later one": {commit: 3}, "the last one": {commit: 4},
 		"the register does not take it": {refuse: 2}, "its answer is lost": {lose: 1, moves: true}, "all its answers are lost": {lose: 2},

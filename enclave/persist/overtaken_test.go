@@ -93,7 +93,7 @@ func TestHostDiesBeforeConfirming(t *testing.T) {
 		if got := readContents(t, b); got != "a=1" {
 			t.Fatalf("the second host reads %q, want a=1", got)
 		}
-		register.Refuse = 2
+		register.Refuse = 2 // the swap and its retry
 		if err := putEntries(t.Context(), a, "a", "2"); err == nil {
 			t.Fatal("the write succeeded although the register refused it")
 		}

@@ -45,6 +45,7 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	const chunks = 2048
+	// Each chunk of the bitmap is full except for one byte, piece, whose zero bits are free pages.
 	for name, piece := range map[string]byte{"single pages": 0x7f, "pairs": 0x3f, "no free pages": 0xff} {
 		o := Options{Key: key, Name: "store", NoFreshnessUnsafe: true, Files: Dir(t.TempDir())}
 		if err := o.checkAndSetDefaults(); err != nil {

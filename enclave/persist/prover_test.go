@@ -124,7 +124,7 @@ func (c *cellClient) Prove(_ context.Context, receipt []byte) error {
 // After a recovery has set a register back, the store's receipt brings it up to date, whichever operation comes first.
 func TestRecoveredRegister(t *testing.T) {
 	t.Parallel()
-	for _, back := range []uint64{0, 1, 3, 4} {
+	for _, back := range []uint64{0, 1, 3, 4} { // the register's version after the recovery
 		for first, use := range map[string]func(t *testing.T, o persist.Options, m *persist.Map) *persist.Map{
 			"it goes on": func(_ *testing.T, _ persist.Options, m *persist.Map) *persist.Map { return m },
 			"it is closed and opened": func(t *testing.T, o persist.Options, m *persist.Map) *persist.Map {
@@ -160,7 +160,7 @@ func TestRecoveredRegister(t *testing.T) {
 						t.Errorf("contents after the recovery = %q, want n=4", got)
 					}
 					mustPut(t, m, "n", "5")
-					if w := c.currentValue(); w.version != 7 {
+					if w := c.currentValue(); w.version != 7 { // the creation and six commits
 						t.Errorf("the register is at version %d", w.version)
 					}
 				})

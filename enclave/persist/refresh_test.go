@@ -88,7 +88,7 @@ func TestReadersDoNotWaitForWriters(t *testing.T) {
 func TestSinceAfterARestore(t *testing.T) {
 	t.Parallel()
 	for _, padding := range []int{0, 70_000} {
-		for _, hands := range []bool{false, true} {
+		for _, hands := range []bool{false, true} { // whether the host forwards its commits through a courier
 			table := new(persisttest.Table)
 			g := newHeadsFixture(t, table)
 			m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))

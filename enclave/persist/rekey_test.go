@@ -95,6 +95,7 @@ func fillMixed(t *testing.T, m *persist.Map, entries int) string {
 	return readContents(t, m)
 }
 
+// mustRekey re-encrypts the store, and checks that all its pages now use the given key version.
 func mustRekey(t *testing.T, m *persist.Map, version uint64) {
 	t.Helper()
 	if err := m.Rekey(t.Context()); err != nil {
@@ -121,7 +122,7 @@ func wantIntact(t *testing.T, o persist.Options, want string) {
 	}
 }
 
-// Check reads every page with the keys that the head has, and after Rekey that is only the newest.
+// After Rekey, the store is fully readable with only the newest key version. A second Rekey writes nothing.
 func TestRekeyLeavesNoOldPage(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -141,6 +142,7 @@ func TestRekeyLeavesNoOldPage(t *testing.T) {
 	})
 }
 
+// After one commit under key version 2, a revoked build that has only version 1 cannot open the store, even without a Rekey.
 func TestFirstCommitAfterARotationUsesTheNewKey(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -159,6 +161,8 @@ func TestFirstCommitAfterARotationUsesTheNewKey(t *testing.T) {
 	})
 }
 
+// The key is rotated eleven times without a Rekey, which is more than a head has room for. Commits must still succeed, and Rekey must reach
+// the newest version.
 func TestMoreRotationsThanFitInAHead(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -202,6 +206,7 @@ func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
 	})
 }
 
+// Each failure around a rotation has its own error, and none damages the store. An unreachable cluster must not be reported as a wrong key.
 func TestRefusalsAroundARotation(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -296,6 +301,7 @@ func TestOldKeyCannotClaimTheNewestVersion(t *testing.T) {
 type swappedTable struct{ persist.Table }
 
 // A process dies between its commit and the swap, and the keys are rotated before the next start.
+// The next Open must still accept that commit, although its key version is no longer the newest.
 func TestUnconfirmedVersionUnderAnOldKey(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -310,6 +316,7 @@ func TestUnconfirmedVersionUnderAnOldKey(t *testing.T) {
 	})
 }
 
+// The power fails at each disk operation of Rekey in turn. The store must open, finish the Rekey, and then need only the new key.
 func TestPowerLossDuringRekey(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -353,6 +360,7 @@ func TestRekeyOnAFullDisk(t *testing.T) {
 	wantIntact(t, o, want)
 }
 
+// Two calls of Rekey run beside a writer and a further rotation. No write is lost, and a reader from before the rotation can still read.
 func TestRekeyBesideReadersAndWriters(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		o.Cache = persist.NewCache(0)
@@ -394,6 +402,7 @@ func TestRekeyBesideReadersAndWriters(t *testing.T) {
 	})
 }
 
+// A backup is taken while the head uses key version 2 and most pages still use version 1. The restored store must need only version 2.
 func TestCopiesInTheMiddleOfARotation(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		o.Group = new(persist.Group)
@@ -454,6 +463,8 @@ func TestMoveAfterARotation(t *testing.T) {
 	wantIntact(t, o, want)
 }
 
+// ContinueIn migrates an open store from its file to a table. A running reader finishes on the file, the Map then sees other hosts' commits,
+// and the abandoned file is refused as a rollback.
 func TestMapContinuesInATable(t *testing.T) {
 	t.Parallel()
 	o := persist.Options{Name: "store", Keys: firstKeys(), Register: new(persisttest.Register), Files: persisttest.NewFiles(), Cache: persist.NewCache(0)}
@@ -500,7 +511,8 @@ func TestStoreUnderADisabledKey(t *testing.T) {
 	})
 }
 
-// Power fails while a head is written, so the head has no label.
+// A power failure leaves a torn head without a readable key version. Open must use the intact head, and not request the disabled version 1 to
+// try on the torn one.
 func TestTornHeadAsksForNoOldKey(t *testing.T) {
 	t.Parallel()
 	keys, files := firstKeys(), persisttest.NewFiles()
@@ -522,6 +534,7 @@ func TestTornHeadAsksForNoOldKey(t *testing.T) {
 	}
 }
 
+// A recovery of the cluster has lost the rotation to version 2, which the store already uses. Open must report that cause.
 func TestStoreAfterALostRotation(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// storeIn returns options of a store with some data, in the present format or in that of the first release.
+// storeIn creates a closed store with some data, and returns its options. If released is set, the store has format 1.
 func storeIn(t *testing.T, files persist.Files, released bool) persist.Options {
 	t.Helper()
 	o := persist.Options{Files: files, Name: "s", Key: testKey(t, 'k'), NoFreshnessUnsafe: true}
@@ -79,7 +79,7 @@ func TestRemove(t *testing.T) {
 	}
 }
 
-// Afterwards the store is gone, or opens as before.
+// The power fails at each step of Remove. Afterwards the store either is gone or still opens, and a second Remove succeeds.
 func TestCrashDuringRemove(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))

@@ -48,8 +48,8 @@ func TestLostChangesStayLost(t *testing.T) {
 	})
 }
 
-// The host stops a process in the middle of a transaction. It lets the process go on when the store has had as many
-// commits after a restore as the restore has lost. The transaction does not replace these commits.
+// The host pauses a process in the middle of a transaction, and a backup is restored. New commits bring the store back to the version number
+// at which the transaction began. When it resumes, it must fail instead of overwriting those commits.
 func TestWriterFromBeforeARestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)

@@ -63,7 +63,7 @@ func TestSizeAndBytes(t *testing.T) {
 	put("a", "1234")
 	put("b", "")
 	put("a", "12")
-	const want = 96 + 1 + 2 + 96 + 1
+	const want = 96 + 1 + 2 + 96 + 1 // each of the two entries counts 96 bytes, plus its key and value
 	if m.Bytes() != want {
 		t.Errorf("%d bytes, want %d", m.Bytes(), want)
 	}
@@ -83,7 +83,7 @@ func TestSizeAndBytes(t *testing.T) {
 	}
 }
 
-// In a tree of three levels, a commit writes a leaf, what is above it in one piece, and the head.
+// In a tree of three levels, a commit needs three writes: the leaf, its ancestors together, and the head.
 func TestCommitMakesFewWrites(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()

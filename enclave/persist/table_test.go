@@ -193,6 +193,7 @@ func (r *swapHookRegister) Swap(ctx context.Context, version uint64, digest [32]
 
 // The database stores a commit, and then shows a fork without it, which the register has confirmed. The writer must not get an
 // acknowledgement, however long the fork is.
+// As a control, the write succeeds if the later versions build on it (same). further is the number of those versions.
 func TestForkedTable(t *testing.T) {
 	t.Parallel()
 	for further := 1; further <= 4; further++ {

@@ -171,7 +171,8 @@ func inBothModes(t *testing.T, test func(t *testing.T, withHeads bool)) {
 	}
 }
 
-// A number is written to one store and then to another. A copy never has it in the second one only.
+// A writer keeps writing a number to store a and then to b during a copy. The restored stores must both have the number from the moment of the
+// snapshot.
 func TestTableCopyWhileOthersCommit(t *testing.T) {
 	inBothModes(t, func(t *testing.T, withHeads bool) {
 		c := newCopyFixture(t, withHeads, "a", "b", "large")
@@ -208,7 +209,8 @@ func TestTableCopyWhileOthersCommit(t *testing.T) {
 	})
 }
 
-// A store that had a register of its own is used after the copy. That removes its register for good, and the restored heads have to know the store.
+// A store still has its own register when a copy begins. Its next use would remove that register for good, so the copy must first migrate the
+// store to the heads. Otherwise it could not be opened after a restore.
 func TestTableCopyMovesRegistersFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCopyFixture(t, false, "idle")
@@ -220,7 +222,8 @@ func TestTableCopyMovesRegistersFirst(t *testing.T) {
 	})
 }
 
-// forkWithUnconfirmed returns the table with one more version of the victim, whose writer died before the register.
+// forkWithUnconfirmed returns a copy of the table with one more version of the store "victim", as if its writer had died before the register
+// swap.
 func (c *copyFixture) forkWithUnconfirmed() *persisttest.Table {
 	fork := c.shown.Clone()
 	n, digest, err := c.optionsOf("victim").Register.Read(c.t.Context())
@@ -278,14 +281,15 @@ func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 	})
 }
 
-// The table shows states that are not the confirmed ones. The store is left out, or its confirmed state is copied, and the other store is whole.
+// The database tampers with the store "victim" during a copy. The copy must either leave that store out with an error, or contain its
+// confirmed state. The store "other" must be unaffected.
 func TestTableCopyTakesOnlyConfirmedStates(t *testing.T) {
 	showInstead := func(c *copyFixture, other *persisttest.Table) {
 		c.shown.change = func(shown *persisttest.Table) { shown.PutBack("victim", other) }
 	}
 	for name, attack := range map[string]struct {
 		do                   func(c *copyFixture)
-		withHeads, registers error // nil: the confirmed state is copied
+		withHeads, registers error // the victim's expected error in each mode; with nil, its confirmed state is copied
 	}{
 		"an old state in the snapshot only": {func(c *copyFixture) {
 			old := c.shown.Clone()
@@ -349,6 +353,7 @@ func TestTableCopyTakesOnlyConfirmedStates(t *testing.T) {
 
 // A store migrates to the heads after the copy has inspected it, but before the snapshot. The snapshot has the new heads, but
 // hides the version that they name.
+// The copy must report the store as rolled back if the snapshot has an older version, and as missing if it has none.
 func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 	for want, before := range map[error][]string{persist.ErrNotFound: nil, persist.ErrRolledBack: {"victim"}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -421,7 +426,7 @@ func TestTableCopyWhileStoresAreMade(t *testing.T) {
 					left++
 				}
 			}
-			if err != nil || len(stores) < 4 || left != most/100 {
+			if err != nil || len(stores) < 4 || left != most/100 { // none is left out in the first round, and one in the second
 				t.Errorf("%d stores, %d of them left out: %v", len(stores), left, err)
 			}
 		}

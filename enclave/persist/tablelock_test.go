@@ -146,6 +146,7 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 	}
 }
 
+// Two hosts write continuously under the same heads. Neither may starve the other by retaining the table lock.
 func TestBusyHostsShareTheHeads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -189,6 +190,8 @@ func TestBusyGroupsLetOtherHostsCommit(t *testing.T) {
 	})
 }
 
+// A group briefly waits for recent writers to join it. That pause must not make a busy host look idle: it must still queue for the table lock
+// regularly, so that other hosts can commit.
 func TestLingeringGroupsStillYield(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -208,7 +211,7 @@ func TestLingeringGroupsStillYield(t *testing.T) {
 	})
 }
 
-// A later commit of the same Map is no reason to do a reading transaction again.
+// A read-only grouped transaction can still be confirmed after a later commit of the same Map, so it need not be repeated.
 func TestOwnCommitsDoNotOvertakeAReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := mustCreate(t, tableOptions(t, new(persisttest.Table), new(countingRegister)))

@@ -26,7 +26,7 @@ func TestCallbackErrorsAreReturnedUnwrapped(t *testing.T) {
 	}
 }
 
-// openUncachedStore fills a store with more than one page has, and opens it again with nothing in memory.
+// openUncachedStore fills a store with several pages of data, and reopens it with a cache that is too small for any page.
 func openUncachedStore(t *testing.T, o persist.Options) *persist.Map {
 	t.Helper()
 	m := mustCreate(t, o)

@@ -118,6 +118,7 @@ func TestNoBlobs(t *testing.T) {
 	zero := changeHeader(t, mustSeal(t, s, nil), func(h *Header) { h.Version.Counter = 0 })
 	loose := changeHeader(t, mustSeal(t, s, nil), func(h *Header) { h.Constraint = "POLICY:" + strings.Repeat("0A", 32) })
 	before := c.countRequests()
+	// Each key is a text that the error must contain.
 	for want, raw := range map[string][]byte{
 		"it is empty":       nil,
 		"begins with 68656": []byte("hello world"),
@@ -149,7 +150,7 @@ func FuzzUnseal(f *testing.F) {
 		if err == nil && (!bytes.Equal(h.marshal(), header) || len(header) > MaxHeader) {
 			t.Errorf("%x has two encodings", header)
 		}
-		if got, err := s.Unseal(t.Context(), raw, aad); err == nil && string(got) != "seed" { // other processes have other seeds
+		if got, err := s.Unseal(t.Context(), raw, aad); err == nil && string(got) != "seed" { // each fuzzing process seals its own seed blob, so compare the plaintext
 			t.Errorf("%x opened to %x", raw, got)
 		}
 	})

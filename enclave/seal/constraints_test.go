@@ -13,7 +13,8 @@ import (
 
 var _ Keys = (*client.Client)(nil)
 
-// Each build opens what ecrypto would open with the same kind of key.
+// Unique and Product mirror the two kinds of key in EGo's ecrypto. With Unique, only the same build opens a blob. With Product, a build also
+// opens the blobs of earlier security versions, but not those of later ones.
 func TestOwnConstraints(t *testing.T) {
 	t.Parallel()
 	m, err := sim.NewWorld([32]byte{1}, nil).Machine("laptop")

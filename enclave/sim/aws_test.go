@@ -28,7 +28,7 @@ func orPanic[T any](value T, err error) T {
 
 var awsBirth = time.Date(2026, 3, 1, 12, 0, 2, 0, time.UTC)
 
-// Nothing of package nitro takes part: go-cose checks the signature, and crypto/x509 the chain.
+// Simulated AWS documents verify independently of package nitro: go-cose checks the signature, and crypto/x509 the chain.
 func TestAWSDocumentsUnderGoCOSE(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{1}, func() time.Time { return awsBirth })
@@ -62,6 +62,7 @@ func TestAWSDocumentsUnderGoCOSE(t *testing.T) {
 	}
 }
 
+// Simulated AWS documents reflect the world's clock, firmware updates, the image and injected faults.
 func TestAWSDocumentsFollowTheWorld(t *testing.T) {
 	t.Parallel()
 	now := awsBirth
@@ -72,7 +73,7 @@ func TestAWSDocumentsFollowTheWorld(t *testing.T) {
 		v, err := verifier.Verify(orPanic(attest.ParseEvidence(raw)), orPanic(world.Collateral(t.Context(), raw)), now)
 		return v.Claims(), err
 	}
-	for kind, changes := range map[enclave.Kind]string{enclave.Nitro: "[]", enclave.NitroTPM: "[0 1 7]"} {
+	for kind, changes := range map[enclave.Kind]string{enclave.Nitro: "[]", enclave.NitroTPM: "[0 1 7]"} { // the PCRs that a firmware update changes
 		image := sim.Image{Kind: kind, Name: "app", Version: "1"}
 		before := orPanic(prove(image))
 		orPanic(world.UpdateVMFirmware())

@@ -56,6 +56,8 @@ func TestProviderUpdatesFirmware(t *testing.T) {
 	}
 }
 
+// Updating a machine that is behind gives it the newest firmware. If a named machine already has that, or none is named, a new version is
+// published.
 func TestFirmwareArrivesMachineByMachine(t *testing.T) {
 	t.Parallel()
 	w := sim.NewWorld([32]byte{1}, nil)
@@ -82,7 +84,7 @@ func TestFirmwareArrivesMachineByMachine(t *testing.T) {
 	}
 }
 
-// Data in existing worlds is bound to the first firmware.
+// Data in existing worlds is bound to the measurements of the first firmware, so they must never change.
 func TestFirstFirmwareKeepsItsMeasurements(t *testing.T) {
 	t.Parallel()
 	measured := func(register, firmware string) [48]byte {

@@ -91,7 +91,7 @@ func TestEvidence(t *testing.T) {
 		if c.Debug != image.Debug || c.ReportData != [64]byte{1, 63: 2} || c.TCB.Status != attest.StatusUpToDate {
 			t.Errorf("%+v: claims = %+v, want the image's debug flag, the report data and a current TCB", image, c)
 		}
-		amd := c.SNP != nil // its chip has another id than Intel's
+		amd := c.SNP != nil // PlatformID is the machine's Intel ID, so it must differ exactly on AMD
 		if (c.Platform.ID() != e.Machine().PlatformID()) != amd || !c.Root.Simulated || string(c.TEE) != string(image.Kind) {
 			t.Errorf("%+v: the claims have the wrong platform ID, root or kind of TEE", image)
 		}
@@ -117,7 +117,7 @@ func TestEvidence(t *testing.T) {
 					t.Errorf("%+v: RTMR%d differs from the image's", image, n)
 				}
 			}
-			if d.TDAttributes[3] != 0x10 || d.RTMR[3] != [48]byte{} {
+			if d.TDAttributes[3] != 0x10 || d.RTMR[3] != [48]byte{} { // 0x10 in byte 3 is SEPT_VE_DISABLE
 				t.Errorf("%+v: attributes %x", image, d.TDAttributes)
 			}
 		}

@@ -24,6 +24,7 @@ func (k oldTable) Read(name string, limit int) ([]byte, error) {
 	return k.fake.Read(name, limit)
 }
 
+// If the host's certificate is for earlier firmware, Quote gets the right one from Config.Endorse, so that the evidence verifies.
 func TestHostCertificateForEarlierFirmware(t *testing.T) {
 	t.Parallel()
 	f, before := newFake(t), newFake(t)

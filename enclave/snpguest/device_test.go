@@ -20,7 +20,7 @@ func (d boundedDevice) Ioctl(name string, request uintptr, buffer []byte, pointe
 	return d.fake.Ioctl(name, request, buffer, pointers...)
 }
 
-// Kernels before 6.7 have the device alone.
+// Kernels before 6.7 have no configfs-tsm, so Quote uses /dev/sev-guest. Its buffer for certificates must stay within Linux's limit.
 func TestDeviceTakesFourPagesOfCertificates(t *testing.T) {
 	t.Parallel()
 	f := newFake(t)

@@ -26,7 +26,7 @@ import (
 type fake struct {
 	pki      *simpki.PKI
 	machine  *simpki.Platform
-	configfs bool // else there is the device alone
+	configfs bool // if false, only /dev/sev-guest exists
 	device   error
 	table    bool                // the host gives certificates
 	mangle   func(report []byte) // what happens to a report on its way
@@ -67,6 +67,7 @@ func (f *fake) makeReport(data []byte) (report, table []byte, err error) {
 		return nil, nil, err
 	}
 	ask, _ := pem.Decode(chain)
+	// The table has 24-byte entries (GUID, offset, length) for the VCEK and the ASK, then an empty entry, and then the certificates.
 	const guids = "\x63\xda\x75\x8d\xe6\x64\x45\x64\xad\xc5\xf4\xb9\x3b\xe8\xac\xcd" + "\x4a\xb7\xb3\x79\xbb\xac\x4f\xe4\xa0\x2f\x05\xae\xf3\x27\xc7\x82"
 	at := uint32(3 * 24)
 	for i, c := range [][]byte{vcek, ask.Bytes} {
@@ -222,7 +223,8 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// belowSVSM is a kernel at VMPL 2. A new entry asks for level 0, and the secure processor makes no report for a level above the asker's.
+// belowSVSM is a kernel at VMPL 2. A new configfs entry defaults to level 0, and the secure processor refuses a report for a more privileged
+// level than the caller's. So Quote must set privlevel first.
 type belowSVSM struct {
 	*fake
 	level int

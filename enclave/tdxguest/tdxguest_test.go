@@ -104,7 +104,8 @@ func TestRealQuote(t *testing.T) {
 	}
 }
 
-// The host answers with a genuine quote over the right data that a trust domain of its own has made: each register counts.
+// The host returns a genuine quote with the right report data, but from its own TD. Quote must notice a difference in any attribute or
+// measurement register.
 func TestQuoteOfAnotherTD(t *testing.T) {
 	for _, version := range []uint16{4, 5} {
 		for at := 0; at < identitySize; at += 8 {

@@ -44,7 +44,8 @@ func TestDoorHoldsRequestsUntilItHasATarget(t *testing.T) {
 	})
 }
 
-// TestClientOpenKeepsItsSenderAcrossRuns talks to an app as a program does that has the cluster file, and trusts a policy.
+// A client program has only the cluster file and the policy that it trusts. It keeps its sender key in a file, so the app recognises it in a
+// second run.
 func TestClientOpenKeepsItsSenderAcrossRuns(t *testing.T) {
 	t.Parallel()
 	site, dir := New(t), t.TempDir()

@@ -71,6 +71,8 @@ func TestRunningAppWithADisabledVersion(t *testing.T) {
 	})
 }
 
+// Config.Start needs a disabled key version. The app logs the command that enables it, and waits. It can be stopped cleanly meanwhile, and
+// starts once the version is enabled.
 func TestStartWaitsForADisabledVersion(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)

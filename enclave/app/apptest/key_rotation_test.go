@@ -137,7 +137,8 @@ func firstRoot(t *testing.T, s *Site) derive.Root {
 	return mustGet(derive.NewRoot(mustGet(secret.New(form.Roots[0]))(t), memory.ClusterID))(t)
 }
 
-// Stores, App.Key, the keys of functions and transit all ask for the first generation, so KeyAt stands for them.
+// Former operators may know the first root. It must not derive the keys of a rotation or a policy from after a recovery. Stores, App.Key,
+// functions and transit all request generation 1, so KeyAt stands for all of them.
 func TestRotationAfterARecoveryLeavesTheFirstRoot(t *testing.T) {
 	t.Parallel()
 	site, cfg := New(t), app.Config{Name: "vault"}
@@ -151,7 +152,7 @@ func TestRotationAfterARecoveryLeavesTheFirstRoot(t *testing.T) {
 		app     string
 		policy  *Policy
 		version uint64
-		known   bool
+		known   bool // whether the first root derives the key
 	}{
 		"a version from before the recovery": {"vault", before, 1, true},
 		"a rotation after it":                {"vault", before, 2, false},

@@ -173,8 +173,9 @@ func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
 	mustSucceed(t, err, v.policy.Retire())
 }
 
-// docs/reference/key-versions.md lists a program that records no holds as the holder build:HASH. In a VM, the build is the whole
-// image. One disk, map or run key in it must not make the cluster assume that all its programs record holds.
+// A build seals a blob with enclave/seal, which records no hold. That must prevent the retirement of version 1, even if the same build records
+// a hold for another key. In a VM, the build is the whole image, and only some of its programs may record holds. See the holder build:HASH in
+// docs/reference/key-versions.md.
 func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
 	t.Parallel()
 	for _, alsoHolds := range []bool{false, true} { // the first one is the control
@@ -309,7 +310,8 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	}
 }
 
-// The host replaces the list of used keys, so that the approvers sign for a key that the build has never used.
+// The host replaces the local list of used keys with another build's list, a truncated one and a forged one. The build must still offer only
+// the key that it has used.
 func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 	t.Parallel()
 	site, first := New(t), app.Config{Name: "vault"}
@@ -342,6 +344,7 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 }
 
 // The first build uses another name after its handover has begun. A recovery then loses the handover, and the cluster's list of keys.
+// When the handover is repeated, the build must offer both names.
 func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	t.Parallel()
 	site, first, next := New(t), app.Config{Name: "vault"}, app.Config{Name: "vault", Version: "2"}
@@ -377,7 +380,8 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	}
 }
 
-// The next build has run too early. The first one keeps its key, and approvers are told that its offer replaces another.
+// The next build has used a key name under the policy before the handover, so the two builds have different keys for it. Both keep theirs
+// until the approvers sign the offer, which is marked as replacing a key.
 func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
 	t.Parallel()
 	site, first, next := New(t), app.Config{Name: "vault"}, app.Config{Name: "vault", Version: "2"}

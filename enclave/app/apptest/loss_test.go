@@ -40,7 +40,8 @@ func (v *vault) wantWrites(name string, want int) {
 	}))
 }
 
-// The app asks for none of its maps between the recovery and the confirmation.
+// After a recovery with data loss, the app opens all its maps by itself, so that their receipts update the registers before the approvers
+// confirm. Only "idle" has nothing newer to present, and is reported as unchanged. No write is lost.
 func TestAppOpensAllMapsAfterALoss(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		v.writeToMaps("written", "idle")
@@ -65,7 +66,8 @@ func TestAppOpensAllMapsAfterALoss(t *testing.T) {
 	})
 }
 
-// An outdated copy must not count as a store that was opened, because the newest copy is somewhere else.
+// After a recovery with data loss, the host presents an outdated copy of a map. The app must report it to the approvers as failed, not as
+// unchanged, because the newest copy is somewhere else.
 func TestOutdatedCopyIsNotReportedAsUnchanged(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -103,7 +105,8 @@ func TestMapWithALostRegisterHoldsItsKeyVersion(t *testing.T) {
 	}
 }
 
-// The approvers confirm before the app has seen its disk.
+// The approvers confirm the recovered registers while the app's disk is missing. When the disk returns, its map is newer than the register.
+// The error must say so, must not suggest a rollback, and must name the state to accept.
 func TestNewerMapIsNotCalledOutdated(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)

@@ -180,6 +180,7 @@ func TestLateAdoption(t *testing.T) {
 	if err := m.Refused(journal); !strings.Contains(err.Error(), "it was handed over to a policy") {
 		t.Errorf("the files of before: %v", err)
 	}
+	// The host presents the newest file as the handover's copy, beside the old file. The app must continue with the newest data.
 	m.SetDisk(apptest.Disk{"journal.a": old["journal.a"], "arriving/journal.a": newest["journal.a"]})
 	appendToJournal(t, m.Start(journal).Client(), "four", "one two three four")
 }
@@ -221,6 +222,7 @@ func TestHalfACopy(t *testing.T) {
 	p.Inherit(journal)
 	named := journal
 	named.Policy = p.Constraint()
+	// This app only writes a partial copy: a store under the policy's key that no register has confirmed.
 	copies := app.Config{Name: journal.Name, Policy: named.Policy, Start: func(ctx context.Context, a *app.App) error {
 		key, _, err := a.Cluster.Key(ctx, api.KeyRequest{
 			Constraint: a.Policy, Name: journal.Name + "/store/", Purpose: "aes-256", Version: api.Version{Generation: api.FirstGeneration, Counter: 1},

@@ -40,7 +40,8 @@ func backUp(t *testing.T, m *apptest.Machine) *backup.Backup {
 	return b
 }
 
-// The app "shop-orders" was first, so the map "orders" of "shop" has a fallback name.
+// The app "shop-orders" has taken the store name that the map "orders" of the app "shop" would get, so that map uses a fallback name. Both
+// must keep their data through a rotation, a backup and restore, and a migration to a database.
 func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 	t.Parallel()
 	site, first, shop := apptest.New(t), app.Config{Name: "shop-orders"}, app.Config{Name: "shop"}
@@ -76,7 +77,7 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 		if len(b.Stores) != 1 || len(b.Left) != 0 {
 			t.Errorf("the backup of %s has %+v, and leaves out %+v", cfg.Name, b.Stores, b.Left)
 		}
-		if err := b.Restore(t.Context(), next.Dir()); err != nil { // without the notes
+		if err := b.Restore(t.Context(), next.Dir()); err != nil { // the owner files are not restored
 			t.Fatal(err)
 		}
 	}

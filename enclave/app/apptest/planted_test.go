@@ -10,6 +10,7 @@ import (
 )
 
 // The first run stands for a host that satisfies the build's own constraint, but not the policy. It plants a key record, a blob and a map.
+// When the build then runs with the policy, without an approved handover, it must accept none of them.
 func TestAppWithAPolicyRefusesDataOfItsBareBuild(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// A running app waits for the cluster at the addresses that it started with.
+// A running app waits for the cluster at the addresses that it started with. So LoseCluster must keep the ports reserved, and RecoverCluster
+// must reuse them.
 func TestLostClusterKeepsItsPorts(t *testing.T) {
 	t.Parallel()
 	server, err := net.Listen("tcp", "127.0.0.1:0")

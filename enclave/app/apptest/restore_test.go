@@ -138,7 +138,7 @@ func newVault(t *testing.T, table persist.Table) *vault {
 	return v
 }
 
-// restartUntilLogged starts the app, and waits until it is ready and has logged a line.
+// restartUntilLogged restarts the app, and waits until it is ready and has logged a line that contains until.
 func (v *vault) restartUntilLogged(until string) {
 	if v.Running != nil {
 		v.Stop()
@@ -151,12 +151,15 @@ func (v *vault) restartUntilLogged(until string) {
 	<-ready // a rotation can finish before the app serves backups
 }
 
+// rotateAndRestart rotates the policy's keys, restarts the app, and waits until it has re-encrypted its maps. The keys of App.Key keep their
+// versions.
 func (v *vault) rotateAndRestart() {
 	v.Stop()
 	v.policy.Rotate()
 	v.restartUntilLogged("all stores have moved")
 }
 
+// writeToMaps makes one commit for each name, which appends a byte to that map's only entry.
 func (v *vault) writeToMaps(names ...string) {
 	v.t.Helper()
 	for _, name := range names {
@@ -177,6 +180,7 @@ func (v *vault) readRegister(name string) (uint64, api.ID) {
 	return n, digest
 }
 
+// takeSnapshot copies the whole disk and table. The names select only the maps whose states putBack can accept later.
 func (v *vault) takeSnapshot(names ...string) snapshot {
 	s := snapshot{disk: v.machine.Disk(), states: map[string]api.ID{}}
 	if table, shared := v.cfg.Table.(*persisttest.Table); shared {
@@ -206,6 +210,7 @@ func (v *vault) putBack(s snapshot, accept bool) {
 	}
 }
 
+// acceptState has the approvers accept a state of a map, in place of the register's version inPlaceOf.
 func (v *vault) acceptState(name string, state api.ID, inPlaceOf uint64) {
 	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Register, st.Accept, st.Version = govern.ConfirmRegisters, now.Name, "vault/store/"+name, state, inPlaceOf
@@ -313,6 +318,7 @@ func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	}
 }
 
+// The accepted copy needs version 1 of a key, which is retired. App.Key must fail instead of returning version 2, until the app calls MoveKey.
 func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -369,7 +375,7 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 	}
 }
 
-// The restored files go into a database before the app opens them.
+// Restored files are migrated to a database at the app's first start. The key must still return to the version that it had in the copy.
 func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -385,7 +391,8 @@ func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 	v.wantVersion("db", 1, "with a copy from before the move")
 }
 
-// The approvers say that the blobs have moved, and then the app says so too.
+// The approvers move the blobs' hold to version 2, and then the app calls MoveSealed too. Restoring a copy from before both must still protect
+// version 1 again.
 func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -420,6 +427,7 @@ func TestBackupWithAHandedKeyNeedsTheOldestVersion(t *testing.T) {
 	}
 }
 
+// fillRegisters creates unrelated rollback registers until the policy's quota is exhausted.
 func (v *vault) fillRegisters() {
 	var all sync.WaitGroup
 	for i := range 512 {
@@ -454,7 +462,8 @@ func TestKeyHistoryContinuesAtTheRegisterLimit(t *testing.T) {
 	v.wantVersion("db", 2, "with a copy from between the moves")
 }
 
-// Each name takes a register for each map, so an app with many of both could use up those of its policy.
+// The history of a key name takes one register for each map, so an app can exhaust its policy's quota. A move by the approvers must then still
+// take effect, and the app logs the problem.
 func TestMoveKeyWorksAtTheRegisterLimit(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -470,7 +479,8 @@ func TestMoveKeyWorksAtTheRegisterLimit(t *testing.T) {
 	v.wantVersion("db", 2, "after the move")
 }
 
-// Release 0.8.0 moves a name without a history. A name that began after the copy looks the same.
+// Release 0.8.0 moves a key name without recording a history, as the direct Hold request does here. After a restore, a name that was in use
+// before the copy must return to version 1. One that was first used after it must keep version 2.
 func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
 	for _, want := range []uint64{1, 2} {
@@ -503,6 +513,8 @@ func (v *vault) backUp() *backup.Backup {
 	return b
 }
 
+// The maps are re-encrypted with version 2, but may contain blobs of version 1. A backup must record that it needs version 1, until the app
+// has called MoveSealed.
 func TestBackupCountsTheKeysOfItsData(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		sealText(t, v.App, "text")

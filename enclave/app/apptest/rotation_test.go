@@ -52,7 +52,8 @@ func appendToMap(t *testing.T, a *app.App, name, put string) (value string) {
 	return value
 }
 
-// The map "closed" is not open during the rotation. The app "journal-admin" has a store in the same place.
+// After a rotation, the app re-encrypts all its maps, including "closed", which it has not opened, and version 1 can then be retired. The
+// store of the app "journal-admin", whose name looks like one of these maps, must not prevent that.
 func TestMapsFollowARotation(t *testing.T) {
 	t.Parallel()
 	for place, table := range map[string]persist.Table{"files": nil, "table": new(persisttest.Table)} {
@@ -87,13 +88,14 @@ func TestMapsFollowARotation(t *testing.T) {
 	}
 }
 
-// The app starts once without its disk. That instance knows nothing about the maps.
+// After a rotation, the app starts on an empty disk, and so finds no map to re-encrypt. It must not release the key version that the map on
+// its real disk still needs.
 func TestAppWithoutItsDiskKeepsTheVersionOfItsMaps(t *testing.T) {
 	t.Parallel()
 	site, cfg := apptest.New(t), app.Config{Name: "vault"}
 	m, p := site.Machine("m"), site.Policy(cfg)
 	cfg.Policy = p.Constraint()
-	p.Rotate() // only then does the log say that the cluster has the holder
+	p.Rotate() // after a rotation, the app logs when it has recorded its holder, so the test can wait for that
 	moved := watchLog(&cfg, "all stores have moved")
 	running := m.Start(cfg)
 	appendToMap(t, running.App, "accounts", "kept")
@@ -109,6 +111,7 @@ func TestAppWithoutItsDiskKeepsTheVersionOfItsMaps(t *testing.T) {
 	}
 }
 
+// A rotation does not change the result of App.Key. The old version cannot be retired until the app has called MoveKey and MoveSealed.
 func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := apptest.New(t), app.Config{Name: "vault"}, t.Context()

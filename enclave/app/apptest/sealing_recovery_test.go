@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// The program seals nothing between the rotation and the restore, so the versions look the same as at its last call.
+// A restore of the cluster loses a rotation that a running program has never seen, so the key versions look unchanged to it. It must still
+// refuse to seal until the approvers confirm the policy. Unseal keeps working.
 func TestRunningProgramSealsNothingUntilTheRepair(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -32,6 +33,7 @@ func TestRunningProgramSealsNothingUntilTheRepair(t *testing.T) {
 }
 
 // A new rotation takes the place of a lost one, so version 2 has another key than the one that the running programs hold.
+// Blobs that they seal after the repair must use the new key, so that a restarted program can open them.
 func TestRunningProgramsDoNotSealWithALostKey(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

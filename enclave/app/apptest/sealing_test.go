@@ -76,6 +76,7 @@ func TestBlobsAndKeysSurviveWithEachKindOfEvidence(t *testing.T) {
 }
 
 // The restored cluster looks as if it had never rotated, so it offers the key that a revoked build knows.
+// Seal and Key must fail until the repair. Old blobs still open, and a blob of the lost version is reported to the approvers.
 func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

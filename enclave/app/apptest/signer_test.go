@@ -22,6 +22,8 @@ func signedShop(signer string, product, svn uint16) app.Config {
 	return cfg
 }
 
+// Builds with the same signer and product share maps, blobs and keys, whatever their security version. So does a build that spells out that
+// constraint as its Policy. Any other constraint gives other keys.
 func TestSealToSignerKeepsDataAcrossBuilds(t *testing.T) {
 	t.Parallel()
 	m, door := apptest.New(t).Machine("m"), apptest.NewDoor(nil)

@@ -56,7 +56,7 @@ func TestOpenOptions(t *testing.T) {
 	}
 }
 
-// A transaction that runs when its database is closed can still end.
+// A transaction that is running when its database is closed can still commit, and leaves no journal.
 func TestCloseInUse(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())

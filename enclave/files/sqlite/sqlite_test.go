@@ -258,9 +258,9 @@ func checkAfterCrash(t *testing.T, disk *persisttest.Files, params url.Values, d
 	if last.Int64 != int64(done) && last.Int64 != int64(done)+1 {
 		t.Fatalf("%s: transaction %d is the last, %d were acknowledged", when, last.Int64, done)
 	}
-	want := last.Int64 - last.Int64%3
+	want := last.Int64 - last.Int64%3 // only every third transaction writes to b.db
 	if _, isLog := params["_pragma"]; isLog && params["_pragma"][0] == "locking_mode(exclusive)" && there.Int64 == want-3 {
-		want -= 3 // SQLite's logs commit each database by itself
+		want -= 3 // in WAL mode, a commit is not atomic across databases
 	}
 	if there.Int64 != want {
 		t.Fatalf("%s: the other database has transaction %d, not %d", when, there.Int64, want)

@@ -80,6 +80,8 @@ func (s *shop) runInMapTransaction(t testing.TB, fail error, queries ...string) 
 
 var errHandler = errors.New("the handler fails")
 
+// SQL changes made through Update commit or roll back with the map's transaction. Until it ends, other connections see the old rows and cannot
+// write. A failed Update undoes only its own changes.
 func TestUpdate(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -96,7 +98,7 @@ func TestUpdate(t *testing.T) {
 				}
 				s.runInMapTransaction(t, errHandler, "UPDATE t SET n = 20", "CREATE TABLE undone(a INT)", "INSERT INTO undone VALUES (1)")
 				sum(1)
-				mustExec(t, s.db, "CREATE TABLE other(b INT)") // with the number that the undone table had
+				mustExec(t, s.db, "CREATE TABLE other(b INT)") // this repeats the schema version of the change that was rolled back
 				mustExec(t, s.db, "INSERT INTO other(b) VALUES (1)")
 
 				outside, err := s.db.Conn(t.Context())
@@ -172,7 +174,7 @@ func TestUpdateTooLarge(t *testing.T) {
 	}
 }
 
-// A transaction does not change pages while a reader is using them.
+// A transaction must not change pages that a reader is using. It waits for the reader, and fails if its context is cancelled first.
 func TestUpdateAndReaders(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
@@ -252,6 +254,8 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 	}
 }
 
+// Update refuses a database in WAL mode. A database also cannot be opened on a transaction's view of the file system, which ends with that
+// transaction.
 func TestUpdateRefuses(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), true, persist.Create, url.Values{"_pragma": {"locking_mode(exclusive)", "journal_mode(wal)"}})
@@ -353,7 +357,7 @@ func TestMessagesAreAtomicAcrossPowerLoss(t *testing.T) {
 				t.Fatalf("%d messages were accepted without faults, want %d", least, letters)
 			}
 			steps, found := disk.Ops(), map[int]int{}
-			for _, sticky := range []bool{true, false} { // without, one operation fails, and the app goes on
+			for _, sticky := range []bool{true, false} { // with sticky, all later disk operations fail too; otherwise only this one
 				for step := 1; step <= steps; step++ {
 					disk := persisttest.NewFiles()
 					s := begin(disk)
@@ -460,7 +464,7 @@ func testCanceledUpdate(t *testing.T, late bool) {
 				go func() {
 					select {
 					case <-rolledBack:
-					case <-time.After(time.Second): // Update does not do it
+					case <-time.After(time.Second): // in case Update does not roll back by itself
 					}
 					rows.Close()
 				}()

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestReadersBesideAWriter needs the index of the log in memory that connections share: a reader keeps its state while
-// others commit.
+// In WAL mode, a reader keeps its snapshot while other connections commit. That needs the build tag, with which connections share the WAL
+// index in memory.
 func TestReadersBesideAWriter(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())

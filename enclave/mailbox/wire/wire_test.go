@@ -70,7 +70,7 @@ func TestStreams(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	later = append(later[:3], append([]byte{4}, later[4:]...)...)
+	later = append(later[:3], append([]byte{4}, later[4:]...)...) // sets the length to 4; the contents are {99: true}
 	if _, err := ReadReply(bytes.NewReader(later)); err != nil {
 		t.Errorf("a reply with a later member: %v", err)
 	}

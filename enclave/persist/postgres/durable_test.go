@@ -45,7 +45,8 @@ func pollUntilTrue(t *testing.T, c *pgx.Conn, done <-chan error, sql string, arg
 
 const fromStandbyWaiters = " from pg_stat_activity where wait_event = 'SyncRep'"
 
-// cancelWait ends a wait for the standby, as a cancel request does, and returns when another transaction waits.
+// cancelWait cancels a transaction's wait for the standby. It returns once a later transaction waits, which shows that the caller did not take
+// the cancelled wait for success.
 func cancelWait(t *testing.T, c *pgx.Conn, done <-chan error) {
 	t.Helper()
 	pollUntilTrue(t, c, done, "select exists (select"+fromStandbyWaiters+")")

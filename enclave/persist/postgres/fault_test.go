@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
+// newCommit returns a commit whose head is the text "who/version". It has one page of the given size, or none if size is 0.
 func newCommit(version uint64, who string, size int) *persist.Commit {
 	c := &persist.Commit{Head: persist.Head{Version: version, Sealed: fmt.Appendf(nil, "%s/%d", who, version)}}
 	if size > 0 {
@@ -32,6 +33,7 @@ func newID() (id persist.PageID) {
 	return id
 }
 
+// wantHead checks the text of a store's head. Version 0 means the newest, and an empty text means that there is no such head.
 func wantHead(t *testing.T, table *Table, store string, version uint64, sealed string) {
 	t.Helper()
 	head, err := table.Head(t.Context(), store, version)
@@ -130,6 +132,8 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table, other := openTable(t, Config{Schema: schema, URL: proxy.URL()}), openTable(t, Config{Schema: schema, URL: server.URL()})
+	// during commits version 1 of a store through the proxy. Once the message is lost, the other host commits the given version. It returns
+	// the first host's result.
 	during := func(store string, lost <-chan struct{}, version uint64, along ...persist.StoreCommit) error {
 		t.Helper()
 		proxy.Refuse(true)
@@ -304,7 +308,7 @@ func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
 	if err := table.Commit(t.Context(), "s", newCommit(2, "me", 10)); !errors.Is(err, ErrReadOnly) || errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want ErrReadOnly", err)
 	}
-	if err := table.Remove(t.Context(), "none"); !errors.Is(err, ErrReadOnly) { // apps try with this whether they can write
+	if err := table.Remove(t.Context(), "none"); !errors.Is(err, ErrReadOnly) { // apps use this call to probe whether they can write
 		t.Errorf("removing no store: got %v, want ErrReadOnly", err)
 	}
 	wantHead(t, table, "s", 0, "me/1")
@@ -329,7 +333,8 @@ func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
 	mustCommit(t, table, "s", newCommit(3, "me", 10))
 }
 
-// testNoConnectionLeft takes away the connections that the role may have.
+// testNoConnectionLeft sets the role's connection limit to 0. A call that times out gets ErrUnavailable, and one that can wait succeeds once
+// the limit is lifted.
 func testNoConnectionLeft(t *testing.T, server *postgrestest.Server, schema string) {
 	table := openWithShortTimeout(t, Config{Schema: schema, URL: server.URL()})
 	patient := openTable(t, Config{Schema: schema, URL: server.URL()})
@@ -407,7 +412,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestFailover loses the machine of the primary while hosts commit, and goes on with its standby.
+// TestFailover crashes the primary while hosts commit, and promotes its standby. Every commit must succeed, and none may be lost.
 func TestFailover(t *testing.T) {
 	testtier.Long(t)
 	primary := postgrestest.Start(t)

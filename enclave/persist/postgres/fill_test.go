@@ -21,6 +21,7 @@ func (s *inventedStores) Stores(_ context.Context, _ string, limit int) ([]strin
 	return names, nil
 }
 
+// A hostile database could list stores forever. The conflict check of Fill must stop with ErrTooLarge.
 func TestFillBoundsTheStoresThatItLists(t *testing.T) {
 	t.Parallel()
 	noConflict := func(string) bool { return false }

@@ -58,6 +58,7 @@ func withStreamingServer(t testing.TB, answers io.Reader, do func(context.Contex
 }
 
 // scriptOneRow encodes a server's messages for a successful login, and for a query result with one row.
+// A row for a page is (is a standby, index, data). A row for a head is (is a standby, newest version, its version, data).
 func scriptOneRow(t testing.TB, row ...[]byte) []byte {
 	t.Helper()
 	fields := []pgproto3.FieldDescription{{Name: []byte("standby"), DataTypeOID: 16, Format: 1}, {Name: []byte("n"), DataTypeOID: 20, Format: 1},
@@ -116,7 +117,8 @@ func FuzzAnswers(f *testing.F) {
 	})
 }
 
-// TestLyingServer shows that the answers of FuzzAnswers are understood, and which are refused.
+// readHead refuses an outdated head, an oversized head, and any answer from a standby. The first case is the control, which also shows that
+// pgx understands the scripts that seed FuzzAnswers.
 func TestLyingServer(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -188,7 +190,8 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestUnrelatedWarningsDoNotFailACommit has the server warn before it commits, as it does when it must be vacuumed. That says nothing about a standby.
+// The server sends a warning before it commits, as it does when it needs a vacuum. That must not be mistaken for the warning about a cancelled
+// wait for the standby.
 func TestUnrelatedWarningsDoNotFailACommit(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := openWithShortTimeout(t, Config{URL: url, Schema: schema})

@@ -48,7 +48,7 @@ func poolConfig(t *testing.T, url string) *pgxpool.Config {
 	return p
 }
 
-// TestPgBouncer shares connections between transactions, so that nothing that belongs to a connection can be relied on.
+// TestPgBouncer runs the conformance suite behind a pooler in transaction mode, where no session state outlasts a transaction.
 func TestPgBouncer(t *testing.T) {
 	testtier.Long(t)
 	url := postgrestest.Shared(t).Pooler(t)

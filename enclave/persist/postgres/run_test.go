@@ -48,9 +48,9 @@ func TestClassifyError(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		err    error
-		broken bool
-		is     error
-		again  bool
+		broken bool  // the connection is unusable after the error
+		is     error // the expected sentinel
+		again  bool  // whether the call must be retried
 	}{
 		{"serialization failure", server("40001"), false, ErrUnavailable, true},
 		{"deadlock", server("40P01"), false, ErrUnavailable, true},

@@ -101,7 +101,7 @@ func TestRequiredPrivileges(t *testing.T) {
 	server.ExecIn(t, "rights", "create schema claviger authorization "+postgrestest.Role)
 	mustCommit(t, openTable(t, Config{URL: url}), "s", newCommit(1, "me", 10))
 
-	// Another role that may use the tables and not change them.
+	// A role that may read and write rows, but not alter the tables, is sufficient.
 	server.ExecIn(t, "rights", "grant usage on schema claviger to app")
 	server.ExecIn(t, "rights", "grant select, insert, update, delete on all tables in schema claviger to app")
 	server.ExecIn(t, "rights", "revoke execute on function pg_logical_emit_message(boolean, text, text) from public") // some providers allow less than PostgreSQL does
@@ -193,6 +193,7 @@ func TestDurability(t *testing.T) {
 	}
 }
 
+// Each invalid configuration gives ErrConfig, and no error reveals the password.
 func TestConfig(t *testing.T) {
 	const secret = "hunter2"
 	for name, c := range map[string]Config{

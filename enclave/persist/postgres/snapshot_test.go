@@ -111,6 +111,7 @@ func TestFill(t *testing.T) {
 		ctx := t.Context()
 		mustCommit(t, table, "other", newCommit(1, "other", 0))
 		mine := func(store string) bool { return store != "other" }
+		// A commit with version 0 carries pages but no head. The store "left-out" never gets a head, so a sweep must delete it.
 		early, waste, last := newCommit(0, "", 10), newCommit(0, "", 10), newCommit(7, "me", 20)
 		fill := func(then func() error) error {
 			return table.Fill(ctx, mine, func(put func([]persist.StoreCommit) error) error {

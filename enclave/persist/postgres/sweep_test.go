@@ -73,9 +73,10 @@ func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	if err := table.sweepAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	// Nothing is old enough yet. Commits 2 and 4 each need three rows to list their unused pages, and commit 3 has one.
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 4, "page": 2*each + 3, "unused": 3 + 3 + 1 - 0, "removed": 0})
 
-	ageUnusedRows(t, table, schema, "2 minutes") // versions 1 and 2 have been over for eleven minutes, version 3 for two
+	ageUnusedRows(t, table, schema, "2 minutes") // versions 1 and 2 were replaced eleven minutes ago, and version 3 two minutes ago
 	sweepTogether(t, table, other)
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 2, "page": each + 3, "unused": 3, "removed": 0})
 	wantHead(t, table, "s", 3, "me/3")
@@ -124,6 +125,7 @@ func TestSecondSweeperLocksNoRows(t *testing.T) {
 		}
 		return n
 	}
+	// "at" holds the sweep lock, "late" tries meanwhile and stays open, and "next" tries after the lock is released.
 	at, late, next := begun(), begun(), begun()
 	if _, err := at.Exec(t.Context(), `select pg_advisory_xact_lock(hashtextextended('claviger/unused/' || $1::text, 0))`, schema); err != nil {
 		t.Fatal(err)
@@ -139,7 +141,8 @@ func TestSecondSweeperLocksNoRows(t *testing.T) {
 	}
 }
 
-// A row that the host made longer is refused, since 64 of them would be in memory at a time.
+// A sweep refuses a row that lists too many unused pages. It loads 64 rows at a time, so a hostile database could otherwise exhaust the
+// memory.
 func TestLongRowsOfUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := openTable(t, Config{URL: url, Schema: schema})

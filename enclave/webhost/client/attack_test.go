@@ -58,6 +58,8 @@ func (w *world) tapTraffic(change func(m message, answer []byte) []byte) *[]mess
 	return seen
 }
 
+// The host tampers with the attestation: it shows its own enclave, puts its own key beside genuine evidence, replays old evidence, or returns
+// nothing. The client must refuse each, and send no message.
 func TestHostShowsAnotherKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -137,6 +139,7 @@ func TestHostCannotReplayOrReorderMessages(t *testing.T) {
 		t.Fatalf("the host recorded %d messages, want 4", len(letters))
 	}
 	a, b := letters[0].body, letters[3].body
+	// The first 36 bytes of a message are its header and its encapsulated key.
 	for name, m := range map[string]message{
 		"cut": {"deliver", a[:len(a)-1]}, "cut to its key": {"deliver", a[:36]}, "joined": {"deliver", append(bytes.Clone(a), b...)},
 		"the head of one on another": {"deliver", append(bytes.Clone(a[:36]), b[36:]...)}, "to another resource": {"poll", a}, "changed": {"deliver", append([]byte{3, 2}, a[2:]...)},
@@ -145,7 +148,7 @@ func TestHostCannotReplayOrReorderMessages(t *testing.T) {
 			t.Errorf("%s: status %d", name, got.Code)
 		}
 	}
-	for range 2 { // replayed: their sender would learn that they were taken before
+	for range 2 { // replay all messages twice
 		for _, m := range letters {
 			forwardRequest(w.host, m)
 		}

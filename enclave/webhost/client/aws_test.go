@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// provingCourier is a courier that also carries evidence.
+// provingCourier is an in-process transport that also serves attestations.
 type provingCourier struct {
 	flakyTransport
 	source *attested.Source

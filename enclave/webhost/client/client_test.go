@@ -102,6 +102,7 @@ func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 	if err := post.Done(); err != nil || string(post.Body) != "news" {
 		t.Errorf("Next returned %q, and Done %v; want \"news\" and no error", post.Body, err)
 	}
+	// All seven responses (three late ones, three echoes and the news) are done, so the state needs no list of responses or calls.
 	if !bytes.Contains(ada.state, []byte(`"number": 7`)) || bytes.Contains(ada.state, []byte("done")) || bytes.Contains(ada.state, []byte("calls")) {
 		t.Errorf("something is left: %s", ada.state)
 	}

@@ -174,8 +174,8 @@ type countedBody struct {
 
 func (c countedBody) Close() error { *c.closed++; return c.ReadCloser.Close() }
 
-// A sender whom the app has forgotten delivers its message a second time. The first answer must not keep its connection. This Host returns from
-// Deliver before it has read anything.
+// A sender whom the app has forgotten must deliver its message a second time. The client must close the first response too, or it would leak a
+// connection. The Host in this test returns from Deliver before it has read the message.
 func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -195,7 +195,8 @@ func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 	})
 }
 
-// A backup has the last answer of each sender, because only the next message confirms it. That answer expires within the backup.
+// A backup contains each sender's last response, because only the sender's next message confirms it. Resume must work after a restore, whether
+// or not that response has expired meanwhile.
 func TestResumeAfterAnOldBackup(t *testing.T) {
 	for _, age := range []time.Duration{time.Hour, 8 * 24 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -63,10 +63,10 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 	busy := &client.Problem{Status: http.StatusServiceUnavailable, Code: "busy", RetryAfter: 7 * time.Second}
 	gone, lost := &client.Problem{Status: http.StatusNotFound, Code: "not_found"}, errors.New("connection reset")
 	for name, tc := range map[string]struct {
-		fail   []error
-		arrive bool
-		tries  int
-		after  time.Duration
+		fail   []error       // the errors of the first attempts
+		arrive bool          // those attempts still deliver the message
+		tries  int           // the expected number of attempts
+		after  time.Duration // the expected duration; the backoff starts at 250 ms and doubles
 		ok     bool
 	}{
 		"a lost connection":            {[]error{lost}, false, 2, 250 * time.Millisecond, true},
@@ -239,6 +239,8 @@ func TestRefusalByAFullAppHasAnUnknownOutcome(t *testing.T) {
 				if _, err := ada.Send(t.Context(), "orders", nil); err != nil {
 					t.Error(err)
 				}
+				// The first sender's order and Ada's second one are applied. Her first is applied only if it arrived before Taken cancelled
+				// it.
 				if want := map[bool]int{false: 2, true: 3}[replayed]; acted != want {
 					t.Errorf("%d messages were applied, want %d", acted, want)
 				}

@@ -82,7 +82,7 @@ func (r *rotatingApp) rotateAndRetire() {
 	r.refreshAppKeys()
 }
 
-// clientKinds returns both kinds of clients that follow a key.
+// clientKinds returns the two ways in which a client can learn the app's newest key: from its attestation, or from the cluster.
 func (r *rotatingApp) clientKinds() map[string]func(*client.Config) {
 	return map[string]func(*client.Config){
 		"by evidence": nil,
@@ -152,6 +152,8 @@ func TestClientsUseTheNewKeyAfterOneMessage(t *testing.T) {
 	})
 }
 
+// The app applies a message, its response is lost, and the key is retired. The client's retry under the new key must get that response,
+// without applying the message again.
 func TestMessagesAndPostsSurviveKeyRetirement(t *testing.T) {
 	t.Parallel()
 	bothKinds(t, func(t *testing.T, r *rotatingApp, c *client.Client) {
@@ -172,6 +174,8 @@ func TestMessagesAndPostsSurviveKeyRetirement(t *testing.T) {
 	})
 }
 
+// A message arrives for a key version that the app has not loaded yet, so the app asks the cluster. If the cluster is unreachable, the error
+// must be ErrUnavailable, so that the client retries.
 func TestALetterToTheNewestKeyOpensAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
@@ -189,7 +193,8 @@ func TestALetterToTheNewestKeyOpensAtOnce(t *testing.T) {
 	}
 }
 
-// A hostile host keeps the rotation from the app, so that the app gives no hint.
+// A hostile host hides a rotation from the app, so its replies give no hint of the new key. The client must still learn it from the cluster
+// after a minute. While the cluster is unreachable, the client keeps the key that it has.
 func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)

@@ -29,7 +29,7 @@ func TestMayHaveForgotten(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		reply       wire.Reply
-		from, since int64
+		from, since int64 // when the mailbox's record was created, and when the client last knew that it existed
 		want        bool
 	}{
 		{"silent for long", wire.Reply{Forgotten: 93 * day, Idle: 7 * day}, 92 * day, 92 * day, true},

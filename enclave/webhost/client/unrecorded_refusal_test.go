@@ -94,6 +94,7 @@ func TestReplayableRefusedMessageHasAnUnknownOutcome(t *testing.T) {
 						t.Errorf("Taken = %t, %v; want %t", taken, err, replayed)
 					}
 					s.deliverDirectly(kept)
+					// The kept order is applied only if it arrived before Taken cancelled it. The new order is always applied.
 					if err, want := s.sendOrder(), map[bool]int{false: 1, true: 2}[replayed]; err != nil || s.acted != want {
 						t.Errorf("%d messages were applied, want %d: %v", s.acted, want, err)
 					}
@@ -103,7 +104,7 @@ func TestReplayableRefusedMessageHasAnUnknownOutcome(t *testing.T) {
 	}
 }
 
-// doubleDeliveryHost is a host that gives each message to the app, and shows the answer of another build.
+// doubleDeliveryHost delivers each message to the app, and then again to a build that refuses it. The client gets only the refusal.
 type doubleDeliveryHost struct {
 	*recordingHost
 	shop     *shop

@@ -199,6 +199,7 @@ func TestRuns(t *testing.T) {
 // A Census finds pages that are referenced but free, and leaked pages, in every chunk and beyond the end of the file.
 func TestCensus(t *testing.T) {
 	t.Parallel()
+	// The bitmap has pages 10 to 14 in use. The census below misses 13 and 14, counts 12 twice, and adds three free pages.
 	s, err := New(func(uint64) ([]byte, error) { return nil, nil }, 3*chunkPages, []byte{10, 5})
 	if err != nil {
 		t.Fatal(err)
@@ -221,7 +222,8 @@ func TestCensus(t *testing.T) {
 	}
 }
 
-// One search reads a bounded part of the bitmap, and the next ones go on from there.
+// One search reads a bounded part of the bitmap, and the next continues from there. The first two searches give up and extend the file. The
+// third reaches the only free pages, 56 to 63 of freeChunk.
 func TestTakeLooksAtFewChunks(t *testing.T) {
 	t.Parallel()
 	const end, freeChunk = 400 * chunkPages, 150

@@ -267,7 +267,7 @@ func TestReadErrors(t *testing.T) {
 	if _, err := tree.Walk(t.Context(), func(*Ref) bool { return true }); !errors.Is(err, errGone) {
 		t.Errorf("walk: %v", err)
 	}
-	left := 2000 // its neighbours become small, but cannot merge with it
+	left := 2000 // the deletions below shrink the unreadable leaf's neighbours, which cannot merge with it
 	for i := range 2000 {
 		if key := fmt.Appendf(nil, "%08d", i); i%30 > 0 && (bytes.Compare(key, first) < 0 || bytes.Compare(key, n.keys[1]) >= 0) {
 			if _, err := tree.Delete(t.Context(), key); err != nil {
@@ -378,6 +378,7 @@ func TestMalformedNodes(t *testing.T) {
 		}
 		return raw
 	}
+	// far is a leaf with one entry, whose value is stored in separate pages.
 	far := append([]byte{kindLeaf, 0, 1, 0, 1, 0x80, 0, 16, 0, 'k'}, make([]byte, RefSize)...)
 	inner := func(count byte, keys ...string) []byte {
 		raw := append([]byte{kindInner, 0, count}, make([]byte, RefSize)...)

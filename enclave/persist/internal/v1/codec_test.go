@@ -30,6 +30,8 @@ func TestBodyRoundTrip(t *testing.T) {
 func TestBodyRefused(t *testing.T) {
 	t.Parallel()
 	good := encodeBody([]change{{key: "a", value: []byte("1")}, {key: "b"}})
+	// In good, bytes 0 to 3 are the count, and 4 to 7 the size. Each change then has a 7-byte header (operation, 2 bytes of key length, 4 of
+	// value length), its key and its value.
 	edit := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(good)) }
 	set := func(i int, v byte) []byte { return edit(func(b []byte) []byte { b[i] = v; return b }) }
 	for name, raw := range map[string][]byte{

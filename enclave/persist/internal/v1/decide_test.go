@@ -26,7 +26,7 @@ func TestNewerFile(t *testing.T) {
 	for name, c := range map[string]struct {
 		a, b       *fileState
 		aErr, bErr error
-		active     int
+		active     int // the file that is chosen: 0 for a, 1 for b
 		err        error
 	}{
 		"a has more commits":                 {a: file(6, 1), b: file(5, 1), active: 0},

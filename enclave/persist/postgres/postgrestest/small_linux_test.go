@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// A server that cannot write its dirty buffers fails queries in all its databases.
+// A checkpoint must succeed while the small disk is full. A server that cannot write its dirty buffers would fail queries in all its
+// databases.
 func TestServerWritesItsBuffersWhenTheSmallDiskIsFull(t *testing.T) {
 	testtier.Long(t)
 	const megabytes = 32
