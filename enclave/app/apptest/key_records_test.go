@@ -25,6 +25,7 @@ import (
 
 var recordsFile = backup.KeyMapName("vault") + ".a"
 
+// setRoot signs a rotation that makes key version counter derive from the root of the given generation.
 func setRoot(t *testing.T, p *Policy, counter, generation uint64) {
 	t.Helper()
 	mustSucceed(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
@@ -32,6 +33,7 @@ func setRoot(t *testing.T, p *Policy, counter, generation uint64) {
 	}))
 }
 
+// reportsOf returns the reports about unavailable keys that the policy's approvers see.
 func reportsOf(t *testing.T, p *Policy) (list []api.Wanted) {
 	for _, h := range holdersOfKind(t, p, api.HolderAsked) {
 		list = append(list, *h.Wanted)
@@ -46,6 +48,8 @@ func (v *vault) wantRefusal(name string, want error, when string) {
 	}
 }
 
+// moveByApprovers signs a statement that moves the hold of a key name to version counter. If repeats is not 0, the statement repeats a move
+// from that epoch, which a recovery has lost.
 func (v *vault) moveByApprovers(name string, counter, repeats uint64) {
 	v.t.Helper()
 	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
@@ -58,7 +62,7 @@ func (v *vault) confirmRegisters() {
 	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) { st.Kind, st.Name = govern.ConfirmRegisters, now.Name }))
 }
 
-// replaceRecords lets the host replace the file of the key records, or delete it.
+// replaceRecords acts as the host: it replaces the file of the key records, or deletes it if content is nil, and restarts the app.
 func (v *vault) replaceRecords(content []byte) {
 	v.Stop()
 	disk := v.machine.Disk()
@@ -71,6 +75,7 @@ func (v *vault) replaceRecords(content []byte) {
 }
 
 // loseEntriesOf runs some steps in epoch 2, and then recovers the cluster from a copy of epoch 1.
+// The cluster thus forgets those steps, while the app's disk keeps their effects. The app is running again afterwards.
 func (v *vault) loseEntriesOf(steps func()) {
 	t, site, copied := v.t, v.site, v.t.TempDir()
 	v.Stop()
@@ -88,7 +93,8 @@ func (v *vault) loseEntriesOf(steps func()) {
 	v.restartUntilLogged("msg=ready")
 }
 
-// The app keeps its data elsewhere, so no store notices the loss.
+// A recovery loses a rotation and the hold of the name "young". The app has no map, and so no key records to restore the hold from. It must
+// get no key before the confirmation, and none for "young" until the approvers have chosen its version.
 func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -117,6 +123,8 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 	}
 }
 
+// A recovery loses a rotation, a move and the holds of two new names. Once the rotation is repeated, the app's key records restore all holds,
+// and each name has its former key. A name without a record must wait for the confirmation.
 func TestRecordsRestoreLostHolds(t *testing.T) {
 	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
@@ -166,6 +174,8 @@ func TestHoldRefusesAnotherRoot(t *testing.T) {
 	}
 }
 
+// The host tampers with the key records after a key has moved to version 2. With replayed or deleted records, the app still gets version 2.
+// With another store's file or a truncated one, it gets an error.
 func TestHostCannotChooseAKeyWithRecords(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -189,6 +199,7 @@ func TestHostCannotChooseAKeyWithRecords(t *testing.T) {
 	}
 }
 
+// The key records are treated like the app's maps: they are in its backups, migrate to its database, and are re-encrypted after a rotation.
 func TestRecordsFollowTheData(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
@@ -221,6 +232,7 @@ func TestRecordsFollowTheData(t *testing.T) {
 
 // Restoring one map must not silently reset a key that others use. The map "accounts" has data under the key, re-encrypted to
 // version 2. The map "sessions" has none. Its file is damaged, and the approvers accept last week's copy of it.
+// App.Key must then report a conflict, whatever the host does with the key records, until the approvers choose a version.
 func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -305,8 +317,8 @@ func TestRootIDIsThatOfTheKey(t *testing.T) {
 	}
 }
 
-// Release 0.9.0 answers a request for generation 1 with the id of root 1,
-// although root 2 derives the key. api.Version advises to store the id, and to ask with it.
+// For a key that was rotated after a recovery, release 0.9.0 returns the id of root 1, although root 2 derives the key. Programs store that
+// id, as api.Version advises, so a request with it must still return the same key.
 func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -330,7 +342,8 @@ func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 	}
 }
 
-// An app has a key for each tenant, which is more than the cluster lists for a build without a policy.
+// An app has a key for each tenant, which is more names than the cluster lists for a build without a policy. The next build must still get
+// every key after the handover.
 func TestHandoverOfMoreNamesThanTheListHolds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -400,7 +413,8 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	}
 }
 
-// Two instances notice the repetition of an outdated move at the same time, and both acknowledge it.
+// The approvers repeat an outdated move, which contradicts the key's version. Two instances notice that and both acknowledge it. The conflict
+// must remain until the app calls MoveKey.
 func TestSecondAcknowledgementKeepsTheKeyConflict(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
@@ -423,7 +437,8 @@ func TestSecondAcknowledgementKeepsTheKeyConflict(t *testing.T) {
 	v.wantVersion("db", 1, "after a move")
 }
 
-// Release 0.9.0 ignores the key records. After a downgrade, it rotates the maps without them, and the approvers can retire their version.
+// Release 0.9.0 ignores the key records, so after a downgrade they can remain under a version that is then retired. Such records must not
+// block keys, rotations or backups. After a recovery they do block the key, because a lost rotation could be the cause.
 func TestRecordsUnderARetiredVersionBlockNothing(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -448,7 +463,8 @@ func TestRecordsUnderARetiredVersionBlockNothing(t *testing.T) {
 	v.wantRefusal("db", persist.ErrRetired, "when a lost rotation may be the cause")
 }
 
-// At first the app has a database and no map, so no holder would protect the version of stored key records.
+// An app with a database but no map has no holder that would protect the key version of its key records. It must still get its key after a
+// retirement, and unreadable records must block neither keys nor backups.
 func TestRetiredRecordsInADatabaseBlockNothing(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, new(persisttest.Table))
