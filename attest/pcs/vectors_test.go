@@ -14,8 +14,9 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
-// TestIntelsCollateral serves what Intel signed over the years, as Intel's service would have served it, and fetches it at
-// the time of each reference case: with the quote's PCK CA as issuer of the revocation list, under Intel's root.
+// TestIntelsCollateral checks that the client accepts the collateral that Intel has signed over the years, and reports the
+// same facts about it as the verifier does. An in-memory server imitates Intel's service for each recorded set. The client
+// trusts Intel's root, and its clock shows the time of the reference case.
 func TestIntelsCollateral(t *testing.T) {
 	t.Parallel()
 	cases := vectortest.Cases(t)
@@ -28,7 +29,9 @@ func TestIntelsCollateral(t *testing.T) {
 		collateral := maps.Clone(tc.Files)
 		delete(collateral, vectortest.Quote)
 		key := fmt.Sprint(collateral)
-		if seen[key] || strings.HasSuffix(tc.Expect.PCKChain, "_INVALID_ISSUER") { // a quote whose own chain is broken has no issuer to give
+		// Test each set once. The server takes the issuer of the PCK revocation list from the quote's certificate chain,
+		// so skip the quotes whose chain is broken.
+		if seen[key] || strings.HasSuffix(tc.Expect.PCKChain, "_INVALID_ISSUER") {
 			continue
 		}
 		seen[key] = true

@@ -140,6 +140,8 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 			t.Fatal(err)
 		}
 		newest, store := table.Clone(), storeName(s.projectID("p"))
+		// Each case starts a host on a copy of the database, in which the stores listed in back have their old state. The host must
+		// either fail to start with ErrRolledBack, or refuse calls to p while it serves q.
 		for name, back := range map[string][]string{"the project": {store}, "the hosts' store": {catalog.HostsStore}, "both": {store, catalog.HostsStore}} {
 			shown := newest.Clone()
 			for _, store := range back {
@@ -155,11 +157,14 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 				mustCall(t, w.client("q", "v1"), "echo")
 				ran++ // the call to q, which was not rolled back
 				err = host.Close()
-				newest = shown.Clone() // this host has changed the hosts' store
+				// This host has advanced the hosts' store and its register. Later cases must therefore start from its database,
+				// with the rollback of p undone.
+				newest = shown.Clone()
 				newest.PutBack(store, table)
 			} else if !errors.Is(err, persist.ErrRolledBack) {
 				t.Errorf("start after a rollback of %s: %v, want success or ErrRolledBack", name, err)
 			}
+			// A rollback of p alone must not keep the host from starting.
 			if len(back) == 1 && back[0] == store && err != nil {
 				t.Errorf("%s: the other project is not served: %v", name, err)
 			}

@@ -102,7 +102,7 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		}
 		time.Sleep(project.LookAgain)
 		expectRefusal(t, old, CodeElsewhere, "key")
-		expectRefusal(t, old, CodeElsewhere, "key")
+		expectRefusal(t, old, CodeElsewhere, "key") // the host's cached result must refuse too
 		if err := o.host.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +226,7 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		for range 3 {
 			time.Sleep(project.LookAgain)
 			expectRefusal(t, old, CodeBusy, "key")
-			expectRefusal(t, old, CodeBusy, "key")
+			expectRefusal(t, old, CodeBusy, "key") // the host's cached result must refuse too
 		}
 		network.down.Store(false)
 		time.Sleep(site.Pulse)
@@ -234,7 +234,8 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 	})
 }
 
-// Writing the owner's log during a cluster outage stops the store. The project serves again when the cluster is back.
+// A project without data still has a store, which holds the owner's log. Logging a call during a cluster outage stops that store,
+// because it cannot update its rollback register. The project must serve again when the cluster is back.
 func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := new(unreliableTable)
@@ -255,7 +256,7 @@ func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 }
 
 // The untrusted host withholds a deployment, and delivers it to another host after the owner has deployed newer code. The old code
-// must not get the project key.
+// must not get the project key. Here "with a hole" stands for vulnerable code, and "mended" for its fix.
 func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 	w := newLocalTestHost(t, withRegisters)
 	var held *http.Request

@@ -71,7 +71,7 @@ func (env *lifecycleEnv) playEvent(e lifecycleEvent, interrupt bool) eventResult
 		case failures[w] != nil:
 			env.T.Errorf("after the event %s, %s cannot read or write its entries: %v", e.name, w.id, failures[w])
 			row.outcomes[w] = dataLost
-		case len(w.entries) <= len(had[w]):
+		case len(w.entries) <= len(had[w]): // the list has not grown despite the new entry, so a restore has shortened it
 			row.outcomes[w] = dataOfBackup
 		default:
 			row.outcomes[w] = dataKept
@@ -354,8 +354,8 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	early, afterRotation, afterRecovery := env.addTenant("early", true), env.addTenant("rotated", true), env.addTenant("recovered", true)
 	env.createWorkloads(early, workloadKinds)
 	env.rotateKeys(false)
-	// In the earlier release, a rotation locks function hosts out of their existing projects, so skip these hosts. The one with files can still
-	// accept a new project.
+	// In the earlier release, a rotation locks function hosts out of their existing projects, so write skips the hosts that
+	// were started before the rotation.
 	write := func(label string) {
 		env.forEachWorkload(func(w *workload) error {
 			if _, isHost := w.workloadDriver.(*hostDriver); isHost && w.tenant == early {
@@ -365,6 +365,7 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 		})
 	}
 	write("after the rotation")
+	// The locked-out host that keeps its data in files (not in PostgreSQL) still accepts a new project, which must survive the update too.
 	late := early.workloads[slices.IndexFunc(early.workloads, func(w *workload) bool { return w.kind.id == "host" })].secondProject()
 	env.createWorkloads(afterRotation, workloadKinds)
 	env.recoverCluster(false)
@@ -389,6 +390,7 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	env.updateKernel(false)
 	env.forEachWorkload(func(w *workload) error {
 		if p, ok := w.workloadDriver.(interface{ migrateOldKeys(string) error }); ok && w.tenant != afterRecovery {
+			// Pass the key version, as generation.counter, that was the newest when the tenant wrote its first entry.
 			if err := p.migrateOldKeys(map[*tenant]string{early: "1.1", afterRotation: "1.2"}[w.tenant]); err != nil {
 				return err
 			}
@@ -399,7 +401,8 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	t.Logf("%d workloads have read the %d entries of %.7s", len(env.allWorkloads()), written, releaseWithoutHolds)
 	env.forEachWorkload(func(w *workload) error { return w.addEntry("after the update") })
 
-	env.createWorkloads(afterRecovery, policyKinds) // this policy was created before secrets existed
+	// Workloads that the earlier release cannot run, such as those with secrets, must work under a policy that it has created.
+	env.createWorkloads(afterRecovery, policyKinds)
 
 	env.rotateKeys(false)
 	for _, n := range env.tenants {

@@ -27,6 +27,7 @@ const largeCode = `export const small = () => 1;
 	export async function late() { await kv.put("k", "v"); return new Uint8Array(8 << 20).length }`
 
 // loadWithSmallBudget loads largeCode into a new engine whose budget fits the given number of small calls.
+// The engine has two slots for large calls. It reserves one for calls that have used kv, so all other calls share a single slot.
 func loadWithSmallBudget(t *testing.T, calls int64) *Program {
 	t.Helper()
 	c := Config{Mode: Compiler, Concurrency: 8, Large: 2, Limits: Limits{Deadline: time.Minute}, Code: KeptCode(), Budget: NewBudget(64 << 20)}
@@ -38,6 +39,7 @@ func loadWithSmallBudget(t *testing.T, calls int64) *Program {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// Small calls must leave half of the budget free, so the limit is twice what they need.
 	e.pool.budget.limit = 2 * calls * instanceBytes(int64(p.snap.pages*pageSize+smallCallBytes))
 	t.Cleanup(func() {
 		if e.largeSlots.Held(p.demand) != 0 {
@@ -133,6 +135,8 @@ func TestLargeCallInTransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		p := loadWithSmallBudget(t, 1)
+		// The test holds the transaction until all four calls wait. "late" is first in line for it, and needs a slot only afterwards.
+		// By then, "large" has taken the only unreserved slot, and waits for the transaction too.
 		turn := make(chan struct{}, 1)
 		turn <- struct{}{}
 		var all sync.WaitGroup

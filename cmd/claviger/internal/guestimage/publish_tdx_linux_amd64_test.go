@@ -15,6 +15,7 @@ func (s *publishSite) measureForTDX(digit string) {
 	clitest.Write(s.t, "notes/image.conf", "allow = guest.yaml\nmeasure = --kind tdx --firmware ../OVMF.fd --rtmr0 "+strings.Repeat(digit, 96))
 }
 
+// An entry without RTMR0 is weak. While the policy has one for the image, publish refuses and changes nothing, not even a secret.
 func TestPublishRefusesAnImageThatHasAWeakEntry(t *testing.T) {
 	s := newPublishSite(t)
 	s.measureForTDX("a")
@@ -31,7 +32,10 @@ func TestPublishRefusesAnImageThatHasAWeakEntry(t *testing.T) {
 	s.runAndExpect(0, publishFirst, isPublished)
 }
 
+// A revoked image cannot be published again, even for a machine with a new RTMR0.
 func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
+	// After an update, publish prints the command that revokes the earlier entries. In the nested calls below, the inner one
+	// publishes and returns that command, and the outer one runs it.
 	const revocation = `claviger (policy revoke .*)`
 	s := newPublishSite(t)
 	s.measureForTDX("a")
@@ -40,9 +44,11 @@ func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
 		s.measureForTDX(digit)
 		s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")
 	}
+	// Version 2 replaces version 1, which is then revoked on all machines.
 	s.writeProject("2", "")
 	s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")
 
+	// Try version 1 again, on a machine that the policy has never listed.
 	s.writeProject("1", "")
 	s.measureForTDX("d")
 	s.expectNoChange(1, publishUpdate, "REVOKED this build")

@@ -28,7 +28,8 @@ type program interface {
 	declareMoved(api.Version) error
 	createBackup(file string) (backupFile, error)
 	restoreFrom(backupFile) error
-	// handOver lets the workload's old build offer its keys to the policy. Again means that a recovery has lost the first handover.
+	// handOver lets the workload's old build offer its keys to the policy.
+	// The argument again is true if the handover is repeated, because a recovery has lost the first one.
 	handOver(again bool) error
 	// stealEntry returns the text that an attacker gets from an entry with one stolen key.
 	stealEntry(e entry, with stolenKey) (text string)
@@ -48,7 +49,7 @@ type workloadKind struct {
 	waitsBeforeMove  bool // its guide says to wait between a rotation and a move, for the other instances
 	keepsRecord      bool // it keeps a key record with its data
 	namesVersion     bool // its deployment names the version, so approvers cannot move it
-	keyInStore       bool // its entries are outside, but a store may have the only copy of their key
+	keyInStore       bool // a project that keeps no entries in its store, although that store may have the only copy of their key
 	twoMaps          bool // every second entry is in another map, under a name that never moves
 	twoInstances     bool // a second instance can write too
 	withoutPolicy    bool // it starts without a policy, and needs a handover
@@ -102,7 +103,7 @@ func (baseProgram) createBackup(string) (backupFile, error) { return backupFile{
 type backupFile struct {
 	file    string
 	holder  string // as 'key retire' lists it; empty if the cluster does not know the backup
-	counter uint64 // retiring this counter makes it unreadable; 0 if that depends only on the entries
+	counter uint64 // the oldest key version that the file needs, whose retirement makes it unreadable; 0 if only its entries need keys
 }
 
 // describeBackup reads a backup of stores.
