@@ -33,6 +33,9 @@ import (
 func startDevBesideCheckout(t *testing.T) (dir, host string, run func(script string) string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "first")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
 	if err := os.Symlink(harness.Checkout(), filepath.Join(dir, "..", "claviger")); err != nil {
 		t.Fatal(err)
 	}
