@@ -94,6 +94,9 @@ func TestOnlyTheCommandLineLinksComposeAndRegistryClients(t *testing.T) {
 		var users []string
 		for line := range strings.Lines(string(out)) {
 			name, deps, _ := strings.Cut(strings.TrimPrefix(line, repo.Module+"/"), " ")
+			if name == "internal/testing/imagetest" {
+				continue // the registry for tests; a program or library that imported it would be listed itself
+			}
 			if strings.Contains(deps, library) && !strings.HasPrefix(name, "cmd/claviger/internal/") {
 				users = append(users, name)
 			}
