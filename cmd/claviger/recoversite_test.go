@@ -252,6 +252,9 @@ func (s *recoverySite) cleanTranscript() string {
 	return strings.TrimLeft(longID.ReplaceAllString(text, "$1…"), "\n")
 }
 
+// progressNotice matches the line that a command prints only if a step is slow, so it depends on the machine's speed.
+var progressNotice = regexp.MustCompile(`^waiting for .*, for at most \w+`)
+
 // checkTranscript checks that the transcript and a file have the same set of lines, apart from what varies between runs.
 // If CLAVIGER_TRANSCRIPT is set, it rewrites the file first.
 func (s *recoverySite) checkTranscript(file string) {
@@ -272,7 +275,7 @@ func (s *recoverySite) checkTranscript(file string) {
 		}
 	}
 	for kind, line := range have {
-		if want[kind] == "" {
+		if want[kind] == "" && !progressNotice.MatchString(line) {
 			s.t.Errorf("%s lacks a line that the commands printed: %s", file, line)
 		}
 	}
