@@ -240,7 +240,7 @@ func (s *recoverySite) recordLogLine(slot, what string) {
 
 var (
 	logTime = regexp.MustCompile(`time=\S+ `)
-	waits   = regexp.MustCompile(`(?m)^(waiting for the cluster|go: downloading) .*\n`) // on a busy or a new machine
+	waits   = regexp.MustCompile(`(?m)^(waiting for the cluster|waiting for .*, for at most|go: downloading) .*\n`) // on a busy or a new machine
 	longID  = regexp.MustCompile(`\b([0-9a-f]{16})[0-9a-f]{16,}\b`)
 	// varying matches what differs between runs: ids, numbers, slots, public keys, times and the width of columns.
 	varying = regexp.MustCompile(`@[0-9a-f-]{36}|[0-9]+\.[0-9]+s\b|AAAA[0-9A-Za-z+/=]+|SHA256:[0-9A-Za-z+/]+|age1[0-9a-z]+|20[0-9-]+T[0-9:]+Z|\b[0-9a-f]{8}\b|\b([0-9a-f]{16}…?|[0-9]+|[a-e])(\b|$)|\s+`)
@@ -251,9 +251,6 @@ func (s *recoverySite) cleanTranscript() string {
 	text := strings.ReplaceAll(logTime.ReplaceAllString(waits.ReplaceAllString(s.transcript.String(), ""), ""), s.dir+"/", "")
 	return strings.TrimLeft(longID.ReplaceAllString(text, "$1…"), "\n")
 }
-
-// progressNotice matches the line that a command prints only if a step is slow, so it depends on the machine's speed.
-var progressNotice = regexp.MustCompile(`^waiting for .*, for at most \w+`)
 
 // checkTranscript checks that the transcript and a file have the same set of lines, apart from what varies between runs.
 // If CLAVIGER_TRANSCRIPT is set, it rewrites the file first.
@@ -275,7 +272,7 @@ func (s *recoverySite) checkTranscript(file string) {
 		}
 	}
 	for kind, line := range have {
-		if want[kind] == "" && !progressNotice.MatchString(line) {
+		if want[kind] == "" {
 			s.t.Errorf("%s lacks a line that the commands printed: %s", file, line)
 		}
 	}
