@@ -89,7 +89,7 @@ func (s *Store) Progress() map[ServerID]uint64 {
 }
 
 // Answering returns, on the leader, the other members that have replied within the given time. On other servers it is
-// nil. It is only for monitoring.
+// nil. It relies on the host's clock, so it is only a hint.
 func (s *Store) Answering(within time.Duration) map[ServerID]bool {
 	if _, ok := s.leaderTerm(); !ok {
 		return nil
