@@ -26,7 +26,7 @@ func (e *OtherPolicyError) Error() string {
 	const start = "%s belongs to %s, and this guest opens disks of %s"
 	if e.Image != "" && e.Disk == e.Image {
 		return fmt.Sprintf("%s is bound only to this image, and not to %s, so the host may have created it and may know its key. "+
-			"If the disk is yours, copy its data to a new disk as SECURITY.md describes. To read it, run 'claviger disk open' with --policy %s",
+			"If the disk is yours, copy its data to a new disk as docs/how-to/handover.md describes. To read it, run 'claviger disk open' with --policy %s",
 			e.Device, e.Guest, remedy.Word(e.Image))
 	}
 	if strings.HasPrefix(e.Disk, "POLICY:") || e.Image == "" {
@@ -34,7 +34,7 @@ func (e *OtherPolicyError) Error() string {
 			e.Device, e.Disk, e.Guest)
 	}
 	return fmt.Sprintf(
-		"%s belongs to exactly one image, which is not this one: %s. Start that image, and copy the data to a disk that is bound to a policy (see SECURITY.md); this one is %s",
+		"%s belongs to exactly one image, which is not this one: %s. Start that image, and copy the data to a disk that is bound to a policy (see docs/how-to/handover.md); this one is %s",
 		e.Device, describeDifferences(e.Disk, e.Image), e.Image)
 }
 

@@ -114,5 +114,5 @@ func (sess *session) warnIfDiskHasNoPolicy(b *luks.Binding, device, mapped strin
 		command += " --key " + remedy.Word(b.Name)
 	}
 	sess.warn(sess.noPolicyWarning("disk "+device, b.Constraint, command))
-	sess.warn("'disk rekey' keeps the volume key, which the host may know. It is safer to copy the data to a new disk, as SECURITY.md describes")
+	sess.warn("'disk rekey' keeps the volume key, which the host may know. It is safer to copy the data to a new disk, as docs/how-to/handover.md describes")
 }

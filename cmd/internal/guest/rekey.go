@@ -28,7 +28,7 @@ func diskRekeyCommand(s *cli.Streams, source Source) *cobra.Command {
 is safe to interrupt and repeat. A disk that has the newest version of its policy stays as it is, also after a recovery of the cluster.
 
 If --policy differs from the disk's policy, the disk is bound to the new policy.
-The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as SECURITY.md describes.
+The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as docs/how-to/handover.md describes.
 
 The data is not re-encrypted, so a build that could once open the disk can also read later writes. To revoke that access, format a
 new disk with a new, random --key name after the rotation, and copy the data. The host can restore the old header until you disable or
@@ -141,7 +141,7 @@ func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 	return r.withSlotKey(ctx, v, r.device, r.name, func(s luks.Slot, oldKey secret.Key) error {
 		if s.Constraint == r.image && r.policy != r.image {
 			r.warn(r.device + " was bound only to this image, so the host may have created it and may know its volume key. " +
-				"All guests of the policy will accept it. SECURITY.md describes how to replace it with a new disk")
+				"All guests of the policy will accept it. docs/how-to/handover.md describes how to replace it with a new disk")
 		}
 		next := r.newest
 		if s.Version.Generation > next.Version.Generation {
