@@ -207,7 +207,8 @@ func (env *lifecycleEnv) takeActions() (acts []manualAction) {
 	return acts
 }
 
-// launchDaemon starts a program, and waits until its log has one of the texts.
+// launchDaemon starts a program, and waits until its log has one of the texts. Workloads call it from their own goroutines, so it
+// returns errors where harness.Start would end the test.
 func (env *lifecycleEnv) launchDaemon(variables []string, until []string, name string, args ...string) (*processtest.Process, error) {
 	p := &processtest.Process{Cmd: exec.Command(harness.Command(env.T, name+env.release), args...)}
 	p.Cmd.Dir, p.Cmd.Env, p.Cmd.Stdout = env.Dir, slices.Concat(env.Env, variables), io.Discard
@@ -215,13 +216,12 @@ func (env *lifecycleEnv) launchDaemon(variables []string, until []string, name s
 		return nil, err
 	}
 	env.T.Cleanup(func() {
-		lived := p.Lives()
 		if p.Says(secretMarker) {
 			env.T.Errorf("the log of %s %q has the value of a secret", name, args)
 		}
-		p.Kill()
-		if lived && env.T.Failed() {
-			env.T.Logf("log of %s %q %q:\n%s", name, args, variables, p.Tail())
+		// A test replaces its daemons many times, and the logs of all earlier boots would bury a failure.
+		if p.Lives() {
+			harness.Supervise(env.T, fmt.Sprintf("%s %q %q", name, args, variables), p)
 		}
 	})
 	return p, p.Await(harness.Timeout, until...)
