@@ -89,7 +89,8 @@ type nodeHost struct {
 	mustNotJoin atomic.Bool // the process is an impostor
 }
 
-// boot is one process of a node, from start to exit.
+// boot is one process of a node, from start to exit. The runner is a separate process without a testing.T, so it cannot call
+// harness.Start, and uses the underlying processtest.Process.
 type boot struct {
 	processtest.Process
 	host    *nodeHost
@@ -99,6 +100,9 @@ type boot struct {
 	ready   atomic.Bool
 	stopped atomic.Bool // SIGSTOP
 }
+
+// readyMessage appears in the log of a boot that has become ready.
+const readyMessage = "msg=ready "
 
 const chaosDisk = 128 // MiB for each slot
 
@@ -233,8 +237,8 @@ func (s *chaosCluster) bootstrapNodes(limit time.Duration) error {
 		if err := slot.home.startNode(args...); err != nil {
 			return err
 		}
-		if err := slot.home.awaitReady(limit); err != nil {
-			return err
+		if err := slot.home.proc.Await(limit, readyMessage); err != nil {
+			return fmt.Errorf("node %s: %w", slot.name, err)
 		}
 	}
 	var file struct {
@@ -284,7 +288,7 @@ func (b *boot) handleLogLine(text string, log io.Writer) {
 	fmt.Fprintln(log, text)
 	s := b.host.cluster
 	switch {
-	case strings.Contains(text, "msg=ready ") && !b.ready.Swap(true):
+	case strings.Contains(text, readyMessage) && !b.ready.Swap(true):
 		if b.host.mustNotJoin.Load() {
 			s.violations.reportf("%s is ready: a machine that the slot does not belong to was admitted", b.host.name)
 		}
@@ -330,18 +334,6 @@ func (b *boot) checkExit(err error) {
 func (e *nodeHost) isRunning() bool { return e.proc != nil && e.proc.Lives() }
 
 func (e *nodeHost) isReady() bool { return e.isRunning() && e.proc.ready.Load() }
-
-func (e *nodeHost) awaitReady(limit time.Duration) error {
-	for end := time.Now().Add(limit); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		if e.isReady() {
-			return nil
-		}
-		if !e.isRunning() {
-			return fmt.Errorf("%s ended before it was ready:\n%s", e.name, e.proc.Tail())
-		}
-	}
-	return fmt.Errorf("%s is not ready after %v:\n%s", e.name, limit, e.proc.Tail())
-}
 
 // killNode sends SIGKILL to the host's process, if there is one.
 func (e *nodeHost) killNode() {
