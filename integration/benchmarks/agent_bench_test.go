@@ -93,10 +93,7 @@ func newShell(b *testing.B) func(background bool, line string) string {
 		cmd := exec.Command("bash", "-ec", line)
 		cmd.Dir, cmd.Env = dir, env
 		if background {
-			if err := cmd.Start(); err != nil {
-				b.Fatal(err)
-			}
-			b.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+			harness.Start(b, line, cmd)
 			return ""
 		}
 		var out []byte

@@ -15,7 +15,6 @@ import (
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/integration/internal/workloadtest"
 	"github.com/claviger/claviger/internal/testing/harness"
-	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
 // statelessFunctions are the benchmark's functions that run unchanged on Claviger and workerd. compute sends 500 invoices through JSON, sorts
@@ -157,12 +156,11 @@ func startWorkerd(b *testing.B, w *testcluster.Cluster, program string) (newCall
 		b.Fatal(err)
 	}
 	defer socket.Close()
-	p := &processtest.Process{Cmd: exec.Command(program, "serve", "workerd.capnp", "--socket-fd", "http=3")}
-	p.Cmd.Dir, p.Cmd.ExtraFiles, p.Cmd.Stderr = w.Dir, []*os.File{socket}, os.Stderr
-	if err := p.Start(); err != nil {
-		b.Fatal(err)
-	}
-	harness.Supervise(b, "workerd", p)
+	cmd := exec.Command(program, "serve", "workerd.capnp", "--socket-fd", "http=3")
+	cmd.Dir = w.Dir
+	cmd.ExtraFiles = []*os.File{socket}
+	cmd.Stderr = os.Stderr
+	harness.Start(b, "workerd", cmd)
 	url := "http://" + listener.Addr().String() + "/"
 	return func(b *testing.B) functionCaller {
 		c := ownConnection(b)

@@ -98,9 +98,7 @@ func (s *collectorSite) findOnPage(pattern string) string {
 func (s *collectorSite) startService() {
 	command := fmt.Sprintf("cd %s; exec %s >>%s",
 		s.findOnPage(`WorkingDirectory=(.*)`), s.findOnPage(`ExecStart=(.*)`), s.findOnPage(`StandardOutput=append:(.*)`))
-	s.service = &processtest.Process{Cmd: s.newCommand(s.t.Context(), command)}
-	s.requireNoError(s.service.Start())
-	s.t.Cleanup(s.service.Kill)
+	s.service = harness.Start(s.t, "the collector", s.newCommand(s.t.Context(), command))
 }
 
 func (s *collectorSite) releaseKey() {

@@ -3,7 +3,6 @@
 package testcluster
 
 import (
-	"bufio"
 	"fmt"
 	"os"
 	"os/exec"
@@ -68,19 +67,8 @@ func StartDev(t *testing.T, dir string) string {
 	host := fmt.Sprintf("127.0.0.1:%d", ReservePorts(t)+301)
 	dev := exec.CommandContext(t.Context(), harness.Command(t, "claviger"), "dev", "--functions", host)
 	dev.Dir, dev.WaitDelay, dev.Cancel = dir, 10*time.Second, func() error { return dev.Process.Signal(os.Interrupt) }
-	out, err := dev.StdoutPipe()
-	if err == nil {
-		err = dev.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = dev.Wait() })
-	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if strings.Contains(lines.Text(), "Interrupt to stop") {
-			return "http://" + host
-		}
-	}
-	t.Fatal("claviger dev has ended")
-	return ""
+	p := harness.Start(t, "claviger dev", dev)
+	t.Cleanup(func() { <-p.Done() }) // lets it shut down after the interrupt, before the harness would kill it
+	harness.Await(t, p, "Interrupt to stop")
+	return "http://" + host
 }
