@@ -317,10 +317,17 @@ func (b *balancer) killWhenRedundant(ctx context.Context, machine string, kill f
 type callRecorder struct {
 	mu                       sync.Mutex
 	calls                    map[string][]outcome
+	timings                  map[string][]callTiming // for each caller, in order
 	done, failed, violations int
 	longest                  time.Duration
 	errors                   map[string]int
 	outcomes                 map[functions.Outcome]int
+}
+
+// callTiming says when a call ran, and with which error it ended.
+type callTiming struct {
+	begin, end time.Time
+	err        error
 }
 
 // outcome is what a client knows about one call or message. If neither flag is set, the outcome is unknown.
@@ -351,11 +358,13 @@ func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *functio
 		o := outcome{number: n, done: reported == functions.OutcomeHappened, never: reported == functions.OutcomeNotHappened || refused}
 		if a.calls == nil {
 			a.calls = map[string][]outcome{}
+			a.timings = map[string][]callTiming{}
 			a.errors = map[string]int{}
 			a.outcomes = map[functions.Outcome]int{}
 		}
 		a.outcomes[reported]++
 		a.calls[caller] = append(a.calls[caller], o)
+		a.timings[caller] = append(a.timings[caller], callTiming{begin: begin, end: begin.Add(took), err: err})
 		a.longest = max(a.longest, took)
 		if err == nil {
 			a.done++

@@ -79,14 +79,35 @@ func (a *callRecorder) startCallers(t *testing.T, c *functions.Client, name stri
 // may fail.
 const stallLimit = 3 * time.Second
 
-// checkUndisturbed checks the recorded outcomes, and that no call has failed. It tolerates failures if any call took stallLimit or longer.
+// checkUndisturbed checks the recorded outcomes, and that no call has failed. It tolerates a failure near a stall, and that caller's further
+// failures until its next success.
 func (a *callRecorder) checkUndisturbed(t *testing.T, c *functions.Client) {
 	t.Helper()
 	a.checkOutcomes(t, c)
 	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.formatErrors())
-	if a.failed > 0 && a.longest < stallLimit {
-		t.Error("calls failed during the update, want none")
+	for caller, calls := range a.timings {
+		for i, call := range calls {
+			beginsFailures := call.err != nil && (i == 0 || calls[i-1].err == nil)
+			if beginsFailures && !a.isNearStall(call) {
+				t.Errorf("call %d of %s failed although no call stalled at that time, want no failure: %v", i+1, caller, call.err)
+				break
+			}
+		}
 	}
+}
+
+// isNearStall reports whether a call ran during a stall, or within stallLimit of one. A stall is any call that took stallLimit or longer.
+func (a *callRecorder) isNearStall(call callTiming) bool {
+	from, until := call.begin.Add(-stallLimit), call.end.Add(stallLimit)
+	for _, calls := range a.timings {
+		for _, other := range calls {
+			stalled := other.end.Sub(other.begin) >= stallLimit
+			if stalled && other.end.After(from) && other.begin.Before(until) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // awaitCalls waits for 20 more successful calls.
