@@ -259,28 +259,24 @@ func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 // must not get the project key. Here "with a hole" stands for vulnerable code, and "mended" for its fix.
 func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 	w := newLocalTestHost(t, withRegisters)
-	var held *http.Request
+	var other *testHost
 	c := w.client("p", "with a hole")
 	c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 		if r.Method != http.MethodPost {
 			return handlerTransport{w.host.Handler()}.RoundTrip(r)
 		}
-		held = r.Clone(t.Context())
-		held.Body, _ = r.GetBody()
-		return nil, errors.New("the connection broke")
+		// The request waits here while the owner deploys the fix. The client then decrypts the other host's response.
+		w.deploy("p", "mended", 2)
+		mustCall(t, w.client("p", "mended"), "key")
+		other = w.startOtherHost(persisttest.NewFiles())
+		return handlerTransport{other.host.Handler()}.RoundTrip(r)
 	})}
-	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("with a hole"), 1, storesNothing); err == nil {
-		t.Fatal("the withheld deployment succeeded, want an error")
+	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("with a hole"), 1, storesNothing); !errors.Is(err, ErrElsewhere) {
+		t.Fatalf("deliver the withheld deployment to another host: %v, want ErrElsewhere", err)
 	}
-	w.deploy("p", "mended", 2)
-	key := mustCall(t, w.client("p", "mended"), "key")
-
-	o := w.startOtherHost(persisttest.NewFiles())
-	if _, err := (handlerTransport{o.host.Handler()}).RoundTrip(held); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := o.client("p", "with a hole").Call(t.Context(), "key", args()); err == nil && string(got.Value) == key {
-		t.Error("deployment 1 runs after deployment 2, and has the project's key")
+	_, err := other.client("p", "with a hole").Call(t.Context(), "key", args())
+	if _, refused := errors.AsType[*CallError](err); !refused {
+		t.Errorf("ask the withheld code for the project key: %v, want a refusal", err)
 	}
 }
 
