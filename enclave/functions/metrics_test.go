@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"math"
 	"strconv"
 	"strings"
 	"testing"
@@ -64,7 +65,9 @@ claviger_fn_projects_closed_total 0
 		case "claviger_fn_call_duration_seconds":
 			seen++
 			h := f.GetMetric()[0].GetHistogram()
-			if ms := h.GetSampleSum() * 1000; h.GetSampleCount() != 6 || ms < 6 || ms-float64(int(ms+0.5)) > 1e-6 {
+			ms := h.GetSampleSum() * 1000
+			whole := math.Round(ms)
+			if h.GetSampleCount() != 6 || whole < 6 || math.Abs(ms-whole) > 1e-6 {
 				t.Errorf("durations: %d with the sum %v, want 6 of whole milliseconds", h.GetSampleCount(), h.GetSampleSum())
 			}
 		}
