@@ -3,6 +3,7 @@ package cluster
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -19,7 +20,21 @@ func TestResponseFileFollowsNoLink(t *testing.T) {
 	}
 	a := responseFile{document: filepath.Join(shared, "request.json"), awaitedName: "answer.json", unit: "shares", nextPerson: "holder"}
 	name, err := a.write([]string{"share"})
-	if raw, readErr := os.ReadFile(mine); readErr != nil || string(raw) != "secret" {
-		t.Errorf("the file behind the link has changed: %q, %v; %s, %v", raw, readErr, name, err)
+	if err == nil || !strings.Contains(err.Error(), "which is outside of") {
+		t.Errorf("write through the link: %v, want a refusal because it leads out of the folder", err)
+	}
+	if raw, err := os.ReadFile(mine); err != nil || string(raw) != "secret" {
+		t.Errorf("the file behind the link has %q, %v; want it unchanged", raw, err)
+	}
+
+	// The link must be the only reason for the refusal.
+	if err := os.Remove(name); err != nil {
+		t.Fatalf("remove the link: %v", err)
+	}
+	if _, err := a.write([]string{"share"}); err != nil {
+		t.Fatalf("write without the link: %v", err)
+	}
+	if raw, err := os.ReadFile(name); err != nil || !strings.Contains(string(raw), `"share"`) {
+		t.Errorf("the response file has %q, %v; want the share", raw, err)
 	}
 }
