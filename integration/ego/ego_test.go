@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -92,6 +93,7 @@ func (s *site) checkCompilerExplainsItsCrash() {
 	case <-time.After(harness.Timeout):
 		s.t.Error("the host with the compiling engine still runs, although its memory should not be executable")
 	}
+	s.killEnclave(p) // records its system calls
 }
 
 // deriveKey derives a key with the command line, as a simulated app outside the emulator.
@@ -130,15 +132,17 @@ func (s *site) stopAndCheckEnclaves() {
 	}
 }
 
-// checkSystemCalls ends all enclaves, and fails if one of them attempted a call that EGo refuses and that is not tolerated.
+// checkSystemCalls ends all enclaves, and fails if one of them has crashed, or has attempted a call that EGo refuses and that is not
+// tolerated. A test that expects a crash calls killEnclave after it.
 func (s *site) checkSystemCalls() {
 	s.t.Helper()
 	for _, p := range s.running {
-		select {
-		case <-p.Done(): // already ended
-		default:
-			s.killEnclave(p)
+		if !p.Lives() && !p.Cmd.ProcessState.Success() {
+			s.t.Errorf("%s has ended with %v, want no crash", p.name, p.Cmd.ProcessState)
 		}
+	}
+	for _, p := range slices.Clone(s.running) {
+		s.killEnclave(p)
 	}
 	s.t.Logf("at most %d threads of %d in one enclave; refused system calls:\n%s", s.threads, maxThreads, formatRefusals(s.refused))
 	for what := range s.refused {

@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,8 +52,8 @@ type site struct {
 	pccs    string // URL of the simulated Intel
 	base    int    // of the ports
 	cluster api.ID
-	listen  string // more addresses of nodes, in YAML
-	running []*process
+	listen  string     // more addresses of nodes, in YAML
+	running []*process // the enclaves that killEnclave has not yet recorded
 
 	managedCollateral string // the section for daemons with --setup, in YAML
 
@@ -178,6 +179,7 @@ func startGuest(t *testing.T, h host, args ...string) *process {
 func (s *site) killEnclave(p *process) {
 	s.t.Helper()
 	p.Kill()
+	s.running = slices.DeleteFunc(s.running, func(other *process) bool { return other == p })
 	r := p.guest.awaitResult()
 	if r.fault != nil {
 		s.t.Errorf("the emulator has killed %s: %v", p.name, r.fault)
