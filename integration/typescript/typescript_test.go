@@ -73,10 +73,11 @@ if command -v chromium; then
 fi
 kill $dev
 `))
+	var missing []string
 	for _, name := range []string{"node", "browser"} {
 		raw, err := os.ReadFile(filepath.Join(dir, name+".json"))
 		if os.IsNotExist(err) {
-			t.Logf("%s: not installed here", name)
+			missing = append(missing, name)
 			continue
 		}
 		var got struct {
@@ -87,6 +88,9 @@ kill $dev
 			t.Errorf("%s ran %d checks, want at least 25 and no failure (parse error: %v): %s", name, got.Checks, err, strings.Join(got.Failed, "\n"))
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
+	}
+	if len(missing) > 0 { // CI does not accept this reason for a skip
+		t.Skipf("no checks ran in %q: install Node 20 or later, and Chromium", missing)
 	}
 }
 
