@@ -57,18 +57,35 @@ func run(dir string, args []string, out io.Writer) error {
 	}
 	r := newReport(out, tiers, slices.Contains(args, "-v"))
 	var wanted []test
+	var runs [][]string // the arguments of each go test
 	switch whole := len(args) == 0; {
 	case whole && chosen == short:
-		wanted, args = tiers[short], []string{"-vet=off", morePackagesAtOnce(), "./..."} // .ci/run has a step for go vet
+		wanted = tiers[short]
+		runs = [][]string{{"-vet=off", morePackagesAtOnce(), "./..."}} // .ci/run has a step for go vet
 	case whole && (chosen == long || chosen == release):
 		if wanted = tiers[chosen]; len(wanted) == 0 {
 			return fmt.Errorf("the %s tier has no tests", chosen)
 		}
-		args = append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(wanted)...)
+		for _, group := range separateFloods(chosen, wanted) {
+			runs = append(runs, append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(group)...))
+		}
 	case whole || chosen != short && chosen != long && chosen != all:
 		return errUsage
+	default:
+		runs = [][]string{args}
 	}
 
+	for _, args := range runs {
+		err = errors.Join(err, runGoTest(dir, chosen, args, r))
+	}
+	if err != nil {
+		wanted = nil // a package that crashed has not started all its tests
+	}
+	return errors.Join(err, r.finish(wanted))
+}
+
+// runGoTest runs go test once, and adds its events to the report.
+func runGoTest(dir string, chosen tier, args []string, r *report) error {
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
 	cmd.Dir, cmd.Stderr, cmd.Env = dir, os.Stderr, append(os.Environ(), testtier.Variable+"="+variable[chosen])
 	events, err := cmd.StdoutPipe()
@@ -81,9 +98,25 @@ func run(dir string, args []string, out io.Writer) error {
 	err = r.read(events)
 	if failed := cmd.Wait(); failed != nil {
 		err = errors.Join(err, fmt.Errorf("go test: %w", failed))
-		wanted = nil // a package that crashed has not started all its tests
 	}
-	return errors.Join(err, r.finish(wanted))
+	return err
+}
+
+// floodPackage is the package whose release tier floods daemons with connections. A flood takes processors and socket buffers from the
+// whole machine, so tests with time bounds must not run beside it.
+const floodPackage = "/integration/cluster"
+
+// separateFloods splits a tier into groups that run one after the other. No group is empty.
+func separateFloods(chosen tier, tests []test) [][]test {
+	var others, floods []test
+	for _, t := range tests {
+		if chosen == release && strings.HasSuffix(t.pkg, floodPackage) {
+			floods = append(floods, t)
+		} else {
+			others = append(others, t)
+		}
+	}
+	return slices.DeleteFunc([][]test{others, floods}, func(group []test) bool { return len(group) == 0 })
 }
 
 // morePackagesAtOnce returns the flag that runs more packages than there are processors, because many short tests wait.

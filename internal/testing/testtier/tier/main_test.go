@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -53,6 +54,18 @@ func TestVectors(t *testing.T) { t.Skip("reference vectors are absent") }`)
 		var out strings.Builder
 		if err := run(dir, strings.Fields(args), &out); err != nil || !strings.HasSuffix(out.String(), want) {
 			t.Errorf("%s: %v\n%swant\n%s", args, err, &out, want)
+		}
+	}
+}
+
+func TestFloodsRunAlone(t *testing.T) {
+	if _, err := os.Stat("../../../.." + floodPackage + "/flood_test.go"); err != nil {
+		t.Errorf("floodPackage does not have the flood tests: %v", err)
+	}
+	flood, timed := test{"m" + floodPackage, "TestFlood"}, test{"m/p", "TestTimed"}
+	for chosen, want := range map[tier][][]test{long: {{flood, timed}}, release: {{timed}, {flood}}} {
+		if got := separateFloods(chosen, []test{flood, timed}); !reflect.DeepEqual(got, want) {
+			t.Errorf("groups of the %s tier = %v, want %v", chosen, got, want)
 		}
 	}
 }
