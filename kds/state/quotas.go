@@ -21,7 +21,7 @@ type Rationed struct {
 
 // maxSecondsAhead is how far a node's clock may be ahead of other sources of time when its quota is refilled (see
 // latestClaimableTime). So a host that sets its clock ahead gains at most the quota of a day and a half, and only once.
-// The host of a cluster with one node can repeat that.
+// Two hosts together can repeat that, and so can the host of a cluster with one node.
 const maxSecondsAhead = 36 * 60 * 60
 
 // secondsPerDay is also the period of a quota. A quota is a token bucket that refills evenly over one day.
