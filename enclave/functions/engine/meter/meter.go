@@ -144,8 +144,10 @@ func (m *parsedModule) applyCorrections(corrections []Correction) error {
 	for i := uint32(0); i < n && r.err == nil; i++ {
 		body := r.readBytes(int(r.u32()))
 		for i, c := range corrections {
-			found[i] += bytes.Count(body, c.Old)
-			body = bytes.ReplaceAll(body, c.Old, c.New)
+			if count := bytes.Count(body, c.Old); count > 0 { // ReplaceAll would also copy a body without a match
+				found[i] += count
+				body = bytes.ReplaceAll(body, c.Old, c.New)
+			}
 		}
 		out = append(appendU32(out, uint32(len(body))), body...)
 	}
