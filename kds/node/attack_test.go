@@ -238,7 +238,7 @@ func TestGenesisNeedsTheOperators(t *testing.T) {
 		"nobody signs": {func(_ *site, c *Config) {
 			c.Genesis.Approve = func(context.Context, *Statement) ([]Approval, error) { return nil, nil }
 		}, ErrApproval},
-		"a stranger signs": {func(s *site, c *Config) {
+		"a non-operator signs": {func(s *site, c *Config) {
 			c.Genesis.Approve = ApproveWith(s.world.Root(), time.Now, unauthorized)
 		}, ErrApproval},
 		"one operator signs twice for two": {func(s *site, c *Config) {

@@ -134,7 +134,7 @@ func TestStatementsAreBoundToClusterEpochAndSequence(t *testing.T) {
 			"another cluster's":        {make(api.ID{1}, 1, 1, stop, s.operator), "cluster"},
 			"another epoch's":          {make(id, 2, 1, stop, s.operator), "epoch"},
 			"a later one":              {make(id, 1, 2, stop, s.operator), "sequence"},
-			"a stranger's":             {make(id, 1, 1, stop, unauthorized), "signatures"},
+			"signed by a non-operator": {make(id, 1, 1, stop, unauthorized), "signatures"},
 			"unsigned":                 {unsigned, "signatures"},
 			"signatures of another":    {tampered, "signatures"},
 			"a policy for debug nodes": {make(id, 1, 1, debug, s.operator), "content"},
@@ -391,11 +391,11 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 		}
 		unauthorized := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
 		for name, raw := range map[string][]byte{
-			"a stranger's":     sign(unauthorized, 1, 1, policyChange(1, appImage)),
-			"another kind":     sign(s.operator, 1, 1, &api.Stop{}),
-			"of a later epoch": sign(s.operator, 2, 1, policyChange(1, appImage)),
-			"garbage":          []byte("garbage"),
-			"cut":              sign(s.operator, 1, 1, policyChange(1, appImage))[:40],
+			"signed by a non-operator": sign(unauthorized, 1, 1, policyChange(1, appImage)),
+			"another kind":             sign(s.operator, 1, 1, &api.Stop{}),
+			"of a later epoch":         sign(s.operator, 2, 1, policyChange(1, appImage)),
+			"garbage":                  []byte("garbage"),
+			"cut":                      sign(s.operator, 1, 1, policyChange(1, appImage))[:40],
 		} {
 			st.Policy = raw
 			if p, err := a.gate.policies.policyForPeer(m.manifest, st); err == nil {

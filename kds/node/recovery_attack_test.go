@@ -153,8 +153,8 @@ func TestRecoveryRefuses(t *testing.T) {
 			"a generation out of order": {func(r *Recovery) {
 				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Generation = 3 })
 			}, ErrRecovery, "generation 2 is next"},
-			"one operator of two":    {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0]) }, api.ErrApprovals, "1 operators have signed"},
-			"a stranger's signature": {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0], unauthorized) }, api.ErrApprovals, "is not an operator's"},
+			"one operator of two":      {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0]) }, api.ErrApprovals, "1 operators have signed"},
+			"signed by a non-operator": {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0], unauthorized) }, api.ErrApprovals, "is not an operator's"},
 			"a statement for another cluster": {func(r *Recovery) {
 				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 })
 			}, api.ErrRecovery, "cluster"},

@@ -94,7 +94,7 @@ func TestSurvivorRefuses(t *testing.T) {
 			"another enclave":                       {func(s *api.RecoveryStatement) { s.Enclave[0] ^= 1 }, two, "have signed for enclave"},
 			"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
 			"no signature":                          {nil, nil, "operators have signed"},
-			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], unauthorized}, "is not an operator's"},
+			"signed by a non-operator":              {nil, []ed25519.PrivateKey{l.keys[0], unauthorized}, "is not an operator's"},
 			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it belongs to cluster"},
 			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"}, // the current epoch instead of a new one
 			"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},

@@ -61,7 +61,7 @@ func TestStockWipedNode(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		_, all := restartFollowerOnDisk(t, func(n *stockNet, _ *stockNode) string { return n.t.TempDir() })
 		expectLost(t, "acknowledged", all...)
-		faulttest.Outcome(t, "the empty server votes for whoever asks; an acknowledged write is lost")
+		faulttest.Outcome(t, "the empty server votes for any candidate; an acknowledged write is lost")
 	})
 }
 

@@ -33,7 +33,7 @@ func TestStockTimeoutNow(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the attack deposes the leader", func() bool { return b.State() == raft.Leader && b.CurrentTerm() > term })
-		faulttest.Outcome(t, "one message of a stranger deposes a healthy leader")
+		faulttest.Outcome(t, "one message of a non-member deposes a healthy leader")
 	})
 }
 
@@ -87,7 +87,7 @@ func TestStockVoteWithoutID(t *testing.T) {
 		if granted != 3 {
 			t.Fatalf("the attack does not work any more: %d votes", granted)
 		}
-		faulttest.Outcome(t, "a stranger gets the votes of all three, past the leader and the configuration")
+		faulttest.Outcome(t, "a non-member gets the votes of all three, past the leader and the configuration")
 	})
 }
 
@@ -116,7 +116,7 @@ func TestStockForgedEntries(t *testing.T) {
 			}
 		}
 		expectLost(t, "acknowledged", nodes...)
-		faulttest.Outcome(t, "a stranger replaces a committed entry in every log")
+		faulttest.Outcome(t, "a non-member replaces a committed entry in every log")
 	})
 }
 
