@@ -137,6 +137,6 @@ func saveGrant(s *cli.Streams, g *grant, name string) error {
 	}
 	result := map[string]any{"file": name, "policy": g.terms.Name, "policy_id": g.terms.Policy, "expires": g.terms.Expires}
 	return s.Print(result, func(w io.Writer) {
-		fmt.Fprintf(w, "Whoever has %s can read the audit trail of %s through %s (UTC).\n", name, g.terms.Name, g.terms.Expires)
+		fmt.Fprintf(w, "Anybody who has %s can read the audit trail of %s through %s (UTC).\n", name, g.terms.Name, g.terms.Expires)
 	})
 }
