@@ -129,7 +129,8 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster", name)
 	case missing && name != clusterName: // name lies beside a world file
 		return nil, cli.Usagef(
-			"%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
+			"%s does not exist; specify the cluster file with --cluster, or set %s. If this world has no cluster yet, start 'claviger dev' or a node with --genesis",
+			name, ClusterVariable)
 	case missing:
 		return nil, cli.Usagef(
 			"%s does not exist; specify the cluster file with --cluster, or set %s. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
