@@ -188,6 +188,7 @@ func (c *command) setNextAction(sawHolders bool) {
 		r.Next = "Resolve the items above, and run the command again."
 	case r.AwaitsAllStarted:
 		r.Next = c.policyArticle() + " policy is confirmed, and workloads get their keys and secrets again.\n" +
+			"Ask an operator to take a new snapshot, because the one from the restore lacks this repair.\n" +
 			"One step is left. Only when every workload has started and used its keys since the recovery, run:" + c.roundCommand("--all-started")
 	case !sawHolders:
 		r.Next = "No statement is missing. With an approver's --key and --dry-run, the command also checks secrets and refusals."

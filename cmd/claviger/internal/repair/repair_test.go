@@ -32,7 +32,7 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 		checkRepaired()
 		s.output.WriteString("# The workload starts, and gets the same keys. The revoked build is refused.\n\n")
 		s.mustRun("repair acme/shop --confirm --key bob --out bob.json")
-		s.mustRun("repair acme/shop --confirm --key alice --with bob.json", "The policy is confirmed")
+		s.mustRun("repair acme/shop --confirm --key alice --with bob.json", "The policy is confirmed", "take a new snapshot")
 		s.mustRun("repair acme/shop --all-started --key alice --out repair.json")
 		s.mustRun("repair acme/shop --all-started --key bob --with repair.json", "Nothing is left to sign")
 		s.t.Log("\n" + s.output.String())
