@@ -23,6 +23,8 @@ type contents struct {
 	LogReaders   []string        `json:"log_readers,omitempty"`
 	DroppedPorts []publishedPort `json:"dropped_ports,omitempty"` // on loopback, so only development has them
 	Weakenings   []string        `json:"weakenings,omitempty"`
+
+	noExecVolumes []string // volumes from which no program can run
 }
 
 func (f *folder) describeContents() contents {
@@ -37,6 +39,11 @@ func (f *folder) describeContents() contents {
 		for _, p := range service.Ports {
 			if p.DevOnly && !f.development {
 				c.DroppedPorts = append(c.DroppedPorts, publishedPort{p.Published, p.Protocol, service.Name})
+			}
+		}
+		for _, volume := range service.Volumes {
+			if !volume.Exec && !slices.Contains(c.noExecVolumes, volume.Name) {
+				c.noExecVolumes = append(c.noExecVolumes, volume.Name)
 			}
 		}
 	}
@@ -132,6 +139,10 @@ func (c contents) printText(w io.Writer) {
 	}
 	for _, weakening := range c.Weakenings {
 		table.Add("weakened by", "%s", weakening)
+	}
+	if len(c.noExecVolumes) > 0 {
+		fmt.Fprintf(w, "\nPrograms cannot run from these volumes: %s.\n", strings.Join(c.noExecVolumes, ", "))
+		fmt.Fprintln(w, "A volume with Git hooks or plugins needs 'x-claviger: {exec: true}', or its service may skip them without an error.")
 	}
 	if len(c.Ports) > 0 {
 		fmt.Fprintln(w, "\nThe host can connect to published ports and read their traffic, so they need TLS and authentication.")

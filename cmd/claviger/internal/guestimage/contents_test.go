@@ -18,6 +18,16 @@ func TestCheckListsTheContentsOfTheImage(t *testing.T) {
 	}
 }
 
+// The check names a shared volume once, and leaves out a volume that allows programs.
+func TestCheckNamesTheVolumesThatRunNoPrograms(t *testing.T) {
+	enterFolder(t, tree{"compose.yaml": `
+services:
+  backup: {image: localhost/backup, volumes: ['data:/data']}
+  git: {image: localhost/git, volumes: ['data:/data', 'repos:/git']}
+volumes: {data: {}, repos: {x-claviger: {exec: true}}}`})
+	expectOutput(t, "check --offline", 0, "Programs cannot run from these volumes: data.\n")
+}
+
 func TestCheckRefusesTheKeysThatABuildRefuses(t *testing.T) {
 	for settings, code := range map[string]int{"": 1, "allow = /etc/keys/a.p12": 0, "remove = /etc/k*": 0} {
 		enterFolder(t, tree{"image.conf": settings, "files/etc/keys/a.p12": "key"})
