@@ -24,7 +24,7 @@ type contents struct {
 	DroppedPorts []publishedPort `json:"dropped_ports,omitempty"` // on loopback, so only development has them
 	Weakenings   []string        `json:"weakenings,omitempty"`
 
-	noExecVolumes []string // volumes from which no program can run
+	noExecMounts []string // the path and service of each mounted volume from which no program can run
 }
 
 func (f *folder) describeContents() contents {
@@ -42,8 +42,8 @@ func (f *folder) describeContents() contents {
 			}
 		}
 		for _, volume := range service.Volumes {
-			if !volume.Exec && !slices.Contains(c.noExecVolumes, volume.Name) {
-				c.noExecVolumes = append(c.noExecVolumes, volume.Name)
+			if !volume.Exec {
+				c.noExecMounts = append(c.noExecMounts, fmt.Sprintf("%s (%s)", volume.Target, service.Name))
 			}
 		}
 	}
@@ -140,9 +140,9 @@ func (c contents) printText(w io.Writer) {
 	for _, weakening := range c.Weakenings {
 		table.Add("weakened by", "%s", weakening)
 	}
-	if len(c.noExecVolumes) > 0 {
-		fmt.Fprintf(w, "\nPrograms cannot run from these volumes: %s.\n", strings.Join(c.noExecVolumes, ", "))
-		fmt.Fprintln(w, "A volume with Git hooks or plugins needs 'x-claviger: {exec: true}', or its service may skip them without an error.")
+	if len(c.noExecMounts) > 0 {
+		fmt.Fprintf(w, "\nPrograms cannot run from %s.\n", strings.Join(c.noExecMounts, ", "))
+		fmt.Fprintln(w, "A mount with Git hooks or plugins needs 'x-claviger: {exec: true}', or its service may skip them without an error.")
 	}
 	if len(c.Ports) > 0 {
 		fmt.Fprintln(w, "\nThe host can connect to published ports and read their traffic, so they need TLS and authentication.")

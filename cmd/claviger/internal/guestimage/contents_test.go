@@ -18,14 +18,14 @@ func TestCheckListsTheContentsOfTheImage(t *testing.T) {
 	}
 }
 
-// The check names a shared volume once, and leaves out a volume that allows programs.
-func TestCheckNamesTheVolumesThatRunNoPrograms(t *testing.T) {
+// The check lists mounts and not volumes, because a volume may have no name, or may allow programs in only one service.
+func TestCheckNamesTheMountsThatRunNoPrograms(t *testing.T) {
 	enterFolder(t, tree{"compose.yaml": `
 services:
-  backup: {image: localhost/backup, volumes: ['data:/data']}
-  git: {image: localhost/git, volumes: ['data:/data', 'repos:/git']}
-volumes: {data: {}, repos: {x-claviger: {exec: true}}}`})
-	expectOutput(t, "check --offline", 0, "Programs cannot run from these volumes: data.\n")
+  backup: {image: localhost/backup, volumes: ['repos:/source']}
+  git: {image: localhost/git, volumes: [/cache, {type: volume, source: repos, target: /git, x-claviger: {exec: true}}]}
+volumes: {repos: {}}`})
+	expectOutput(t, "check --offline", 0, "Programs cannot run from /source (backup), /cache (git).\n")
 }
 
 func TestCheckRefusesTheKeysThatABuildRefuses(t *testing.T) {
