@@ -119,7 +119,8 @@ func (w *chaosCluster) readValue(ctx context.Context, number int, b *boot, key s
 
 // checkError records a violation if a client got an undocumented error.
 func (w *chaosCluster) checkError(ctx context.Context, b *boot, what string, err error) {
-	if !isLeadershipError(err) && !errors.Is(err, ErrBusy) && !errors.Is(err, ErrStopped) && ctx.Err() == nil && b.Err() == nil {
+	documented := isLeadershipError(err) || errors.Is(err, ErrBusy) || errors.Is(err, ErrStopped)
+	if !documented && ctx.Err() == nil && b.Err() == nil {
 		w.addViolation("a %s of boot %d failed with %v", what, b.number, err)
 	}
 }

@@ -285,7 +285,8 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 		calls := 0
 		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			if calls > len(refusals) || (calls > 0 && !strings.Contains(refused.Error(), refusals[calls-1])) || alive.survivorServer.fence.isRaised() || report.Roots {
+			unexpectedRefusal := calls > len(refusals) || (calls > 0 && !strings.Contains(refused.Error(), refusals[calls-1]))
+			if unexpectedRefusal || alive.survivorServer.fence.isRaised() || report.Roots {
 				return nil, errors.Join(errOperator, refused)
 			}
 			s := l.statementForNewest(report)

@@ -145,6 +145,7 @@ func compareWithExtism(t *testing.T, dir string, wasm []byte, cases []extismCase
 		if ours != theirs[i] {
 			differences++
 		}
+		mayEnd := c.name == "crash" || c.Input == "exit" || strings.HasPrefix(c.name, "load_behind_")
 		switch {
 		case listed && ours == theirs[i]:
 			t.Errorf("%s is listed, but both hosts answer %.200s", c.name, ours)
@@ -152,7 +153,7 @@ func compareWithExtism(t *testing.T, dir string, wasm []byte, cases []extismCase
 			t.Errorf("%s: %.200s, want %s", c.name, ours, want)
 		case !listed && ours != theirs[i]:
 			t.Errorf("%s(%.30q)\n  here: %.200s\nExtism: %.200s", c.Function, c.Input, ours, theirs[i])
-		case !listed && ours == "ended" && c.name != "crash" && c.Input != "exit" && !strings.HasPrefix(c.name, "load_behind_"):
+		case !listed && ours == "ended" && !mayEnd:
 			t.Errorf("%s(%.30q) ends on both hosts", c.Function, c.Input)
 		}
 	}
