@@ -9,18 +9,17 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// runReleaseUntilGo runs deploy/release with a script in place of the interpreter's build, and with a go command that only fails.
-func runReleaseUntilGo(t *testing.T, pythonBuild string) string {
+// writeSourceTree returns a folder that deploy/release takes for an unpacked archive. It has that script and the given files.
+func writeSourceTree(t *testing.T, files map[string]string) string {
 	t.Helper()
+	files["deploy/release"] = readScript(t, "release")
+	files["internal/buildinfo/commit.txt"] = "abc"
 	root := t.TempDir()
-	for name, text := range map[string]string{
-		"deploy/release":                readScript(t, "release"),
-		"deploy/python/build":           "#!/bin/sh\n" + pythonBuild,
-		"internal/buildinfo/commit.txt": "abc",
-		"go":                            "#!/bin/sh\necho 'go has run' >&2; exit 1",
-	} {
+	for name, text := range files {
 		path := filepath.Join(root, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
@@ -29,6 +28,16 @@ func runReleaseUntilGo(t *testing.T, pythonBuild string) string {
 			t.Fatal(err)
 		}
 	}
+	return root
+}
+
+// runReleaseUntilGo runs deploy/release with a script in place of the interpreter's build, and with a go command that fails, except for 'go env'.
+func runReleaseUntilGo(t *testing.T, pythonBuild string) string {
+	t.Helper()
+	root := writeSourceTree(t, map[string]string{
+		"deploy/python/build": "#!/bin/sh\n" + pythonBuild,
+		"go":                  "#!/bin/sh\necho 'go has run' >&2; [ $1 = env ]",
+	})
 	cmd := exec.Command(filepath.Join(root, "deploy/release"))
 	cmd.Env = []string{"PATH=" + root + ":" + os.Getenv("PATH")}
 	out, err := cmd.CombinedOutput()
@@ -64,4 +73,56 @@ func TestReleaseFailsEarlyWithoutPythonsCompiler(t *testing.T) {
 	if !strings.Contains(out, "WITHOUT_PYTHON=1") {
 		t.Errorf("the failure does not name WITHOUT_PYTHON=1:\n%s", out)
 	}
+}
+
+func TestReleaseNamesAnUnavailableToolchain(t *testing.T) {
+	out := runReleaseUntilGo(t, "true")
+	if !strings.Contains(out, "cannot download or run go1.") {
+		t.Errorf("the failure does not name the toolchain:\n%s", out)
+	}
+}
+
+// deploy/release refuses to build if a dependency has been modified in the module cache. The test uses a temporary cache, and a module
+// with one dependency. Its go command ignores the pinned toolchain, which it would have to download.
+func TestReleaseRefusesChangedModules(t *testing.T) {
+	testtier.Long(t)
+	const dependency = "golang.org/x/sys"
+	root := writeSourceTree(t, map[string]string{
+		"go.mod": "module example\ngo " + runGo(t, "list", "-m", "-f", "{{.GoVersion}}") + "\nrequire " + runGo(t, "list", "-m", dependency),
+		"go":     "#!/bin/sh\nGOTOOLCHAIN=local exec '" + runGo(t, "env", "GOROOT") + `/bin/go' "$@"`,
+	})
+	t.Setenv("GOPROXY", "file://"+runGo(t, "env", "GOMODCACHE")+"/cache/download")
+	t.Setenv("GOMODCACHE", t.TempDir())
+	t.Setenv("GOSUMDB", "off")
+	t.Setenv("GOFLAGS", "-modcacherw")
+	t.Setenv("WITHOUT_PYTHON", "1")
+	t.Setenv("PATH", root+":"+os.Getenv("PATH"))
+	t.Chdir(root)
+	runGo(t, "mod", "download", dependency)
+	runGo(t, "mod", "verify")
+	unpacked := runGo(t, "list", "-m", "-f", "{{.Dir}}", dependency)
+	if err := os.WriteFile(filepath.Join(unpacked, "cpu/planted.go"), []byte("package cpu\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	out, err := exec.Command("deploy/release").CombinedOutput()
+	if err == nil {
+		t.Fatalf("the release accepted a changed dependency:\n%s", out)
+	}
+	for _, want := range []string{"dir has been modified", "a dependency does not match go.sum"} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("the release failed without saying %q:\n%s", want, out)
+		}
+	}
+}
+
+func runGo(t *testing.T, args ...string) string {
+	t.Helper()
+	cmd := exec.Command("go", args...)
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go %s: %v", strings.Join(args, " "), err)
+	}
+	return strings.TrimSpace(string(out))
 }

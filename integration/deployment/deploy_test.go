@@ -198,34 +198,3 @@ func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 		}
 	}
 }
-
-// deploy/release refuses to build if a dependency has been modified in the module cache. The test uses a temporary cache.
-func TestReleaseRefusesChangedModules(t *testing.T) {
-	testtier.Long(t)
-	t.Parallel()
-	downloads, err := exec.Command("go", "env", "GOMODCACHE").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	modules := t.TempDir()
-	run := func(name string, args ...string) (string, error) {
-		cmd := exec.Command(name, args...)
-		cmd.Dir = harness.Checkout()
-		cmd.Env = append(os.Environ(), "GOMODCACHE="+modules, "GOPROXY=file://"+strings.TrimSpace(string(downloads))+"/cache/download", "GOSUMDB=off", "GOFLAGS=-modcacherw")
-		out, err := cmd.CombinedOutput()
-		return string(out), err
-	}
-	if out, err := run("go", "mod", "download", "go.etcd.io/bbolt"); err != nil {
-		t.Fatalf("download bbolt: %v\n%s", err, out)
-	}
-	files, err := filepath.Glob(filepath.Join(modules, "go.etcd.io/bbolt@*/db.go"))
-	if err != nil || len(files) != 1 {
-		t.Fatalf("found %q in the module cache (error: %v), want one db.go of bbolt", files, err)
-	}
-	if err := os.WriteFile(files[0], []byte("package bbolt\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := run("deploy/release", t.TempDir()); err == nil || !strings.Contains(out, "a dependency does not match go.sum") {
-		t.Errorf("deploy/release with a changed dependency: got %v, want a failure that names go.sum\n%s", err, out)
-	}
-}
