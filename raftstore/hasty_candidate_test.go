@@ -51,3 +51,44 @@ func TestCandidateWithShortTimeoutsDoesNotBlockElections(t *testing.T) {
 		t.Errorf("all three servers run and reach each other, and there is no leader after %v; the time to the first read: %v", limit, took)
 	}
 }
+
+// A peer that campaigns too often gets further pre-votes only from a server that lags behind it within one term. A server that has
+// missed a whole term would otherwise keep electing a peer that never leads long enough to send it the entries.
+func TestFrequentPreVotes(t *testing.T) {
+	for _, c := range []struct {
+		name                string
+		lastIndex, lastTerm uint64 // of the peer; the voter's log ends with index 2 of term 3
+		wantGranted         bool
+	}{
+		{"the same log", 2, 3, false},
+		{"more entries of the same term", 3, 3, true},
+		{"entries of a later term", 3, 4, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newFakeLeader(t)
+				entries := []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}
+				entries = append(entries, makeCommands(2, 3, "a")...)
+				if rep := p.sendAppend(wireAppend{Term: 3, Entries: entries}); !rep.OK {
+					t.Fatal("the entries were refused")
+				}
+				askForPreVote := func() bool {
+					time.Sleep(p.n.trans.timeouts.Election / 4)
+					request := &wireVote{Header: makeHeader(p.leaderID, "boss:1"), Term: 5, LastIndex: c.lastIndex, LastTerm: c.lastTerm}
+					return p.callAs(p.leaderID, framePreVote, request).OK
+				}
+				if !askForPreVote() {
+					t.Fatal("the first pre-vote was refused")
+				}
+				for round := range maxRefusedPreVotes {
+					if granted := askForPreVote(); granted != c.wantGranted {
+						t.Fatalf("fast round %d: granted is %v, want %v", round+1, granted, c.wantGranted)
+					}
+				}
+				if !askForPreVote() {
+					t.Error("the refusals do not end, although the peer may be the only server that can win")
+				}
+			})
+		})
+	}
+}

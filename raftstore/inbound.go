@@ -265,8 +265,8 @@ func (t *transport) handlePreVote(peer ServerID, h raft.RPCHeader, w wireVote) (
 		LastLogTerm:  w.LastTerm,
 	}, nil)
 	tooFrequent := t.heartbeatStateOf(peer.raftID()).preVotes.recordAndCheckTooFrequent(time.Now(), t.timeouts.Election)
-	if tooFrequent && t.store.hasLogUpTo(w.LastIndex, w.LastTerm) {
-		rep.OK = false // this server's log is at least as current, so it can campaign itself
+	if tooFrequent && !t.store.lagsWithinTerm(w.LastIndex, w.LastTerm) {
+		rep.OK = false
 	}
 	if rep.OK && peer.raftID() < t.self.raftID() {
 		t.preVotesToLowerID.Add(1) // see RequestPreVote

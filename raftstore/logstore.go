@@ -241,7 +241,8 @@ func (s *logStore) sizeAfter(index uint64) (entries, bytes int) {
 }
 
 // firstIndexOfTerm returns the index of the first entry of a term that this server leads. Only a term's leader creates its
-// entries, so the first one stored here is the first overall. Compaction does not affect the result.
+// entries, so the first one stored here is the first overall. Compaction does not affect the result. On any server, the second
+// result reports whether the most recently stored entry has that term.
 func (s *logStore) firstIndexOfTerm(term uint64) (uint64, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

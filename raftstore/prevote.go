@@ -49,3 +49,13 @@ func (p *preVoteRate) recordAndCheckTooFrequent(now time.Time, election time.Dur
 	p.lastAsked = now
 	return p.fastRounds > 0 && p.fastRounds <= maxRefusedPreVotes
 }
+
+// lagsWithinTerm reports whether this server has entries of a term, but not yet the one at index. That is usual after a leader's crash,
+// when the peer with that entry may be the only server that can win. So that peer gets its pre-vote however often it campaigns.
+//
+// A server that has missed the whole term makes no such exception. The peer may have led that term itself, too briefly to replicate,
+// and this server would keep electing it without ever catching up.
+func (s *Store) lagsWithinTerm(index, term uint64) bool {
+	_, hasTerm := s.logs.firstIndexOfTerm(term)
+	return hasTerm && !s.hasLogUpTo(index, term)
+}

@@ -80,6 +80,7 @@ type localStore interface {
 	readIndexFor(peer ServerID) (wireReadIndexReply, error)
 	latestConfiguration() raft.Configuration // the latest appended one
 	hasLogUpTo(index, term uint64) bool
+	lagsWithinTerm(index, term uint64) bool
 	pendingWriteAge(now time.Time) time.Duration
 }
 
