@@ -58,11 +58,13 @@ func TestFrequentPreVotes(t *testing.T) {
 	for _, c := range []struct {
 		name                string
 		lastIndex, lastTerm uint64 // of the peer; the voter's log ends with index 2 of term 3
+		withSnapshot        bool   // the voter then installs a snapshot that ends with index 5 of term 4
 		wantGranted         bool
 	}{
-		{"the same log", 2, 3, false},
-		{"more entries of the same term", 3, 3, true},
-		{"entries of a later term", 3, 4, false},
+		{name: "the same log", lastIndex: 2, lastTerm: 3},
+		{name: "more entries of the same term", lastIndex: 3, lastTerm: 3, wantGranted: true},
+		{name: "entries of a later term", lastIndex: 6, lastTerm: 4},
+		{name: "more entries of the snapshot's term", lastIndex: 6, lastTerm: 4, withSnapshot: true, wantGranted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -71,6 +73,11 @@ func TestFrequentPreVotes(t *testing.T) {
 				entries = append(entries, makeCommands(2, 3, "a")...)
 				if rep := p.sendAppend(wireAppend{Term: 3, Entries: entries}); !rep.OK {
 					t.Fatal("the entries were refused")
+				}
+				if c.withSnapshot {
+					if rep := p.sendSnapshot(4, 5, 4, "a"); !rep.OK {
+						t.Fatal("the snapshot was refused")
+					}
 				}
 				askForPreVote := func() bool {
 					time.Sleep(p.n.trans.timeouts.Election / 4)
@@ -90,5 +97,26 @@ func TestFrequentPreVotes(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// The refusals end however often the peer asks after the first one, because that peer may be the only server that can win.
+func TestRefusedPreVotesAreLimitedAtEveryRate(t *testing.T) {
+	const election = time.Second
+	for _, gap := range []time.Duration{election / 20, election / 4, 3 * election / 4} {
+		var rate preVoteRate
+		now := time.Unix(0, 0)
+		rate.recordAndCheckTooFrequent(now, election)
+		now = now.Add(election / 4)
+		refused := 0
+		for range 2 * maxRefusedPreVotes {
+			if rate.recordAndCheckTooFrequent(now, election) {
+				refused++
+			}
+			now = now.Add(gap)
+		}
+		if refused != maxRefusedPreVotes {
+			t.Errorf("with a request every %v, %d were refused, want %d", gap, refused, maxRefusedPreVotes)
+		}
 	}
 }

@@ -31,19 +31,21 @@ const maxRefusedPreVotes = 32
 type preVoteRate struct {
 	mu         sync.Mutex
 	lastAsked  time.Time
-	fastRounds int // requests that came too soon, since the last gap of a whole election timeout
+	fastRounds int // requests from the first that came too soon until the next gap of a whole election timeout
 }
 
 // recordAndCheckTooFrequent records a pre-vote request, and reports whether the peer campaigns so often that the request should
 // be refused. A request comes too soon if it follows the previous one within half of this server's election timeout. Requests
-// that arrive almost together do not count, because they were queued during a pause.
+// that arrive almost together do not start the refusals, because they were queued during a pause. Once refusals have begun,
+// every request counts towards their limit.
 func (p *preVoteRate) recordAndCheckTooFrequent(now time.Time, election time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	gap := now.Sub(p.lastAsked)
+	tooSoon := gap > election/10 && gap < election/2
 	if gap >= election {
 		p.fastRounds = 0
-	} else if gap > election/10 && gap < election/2 {
+	} else if tooSoon || p.fastRounds > 0 {
 		p.fastRounds++
 	}
 	p.lastAsked = now
@@ -56,6 +58,7 @@ func (p *preVoteRate) recordAndCheckTooFrequent(now time.Time, election time.Dur
 // A server that has missed the whole term makes no such exception. The peer may have led that term itself, too briefly to replicate,
 // and this server would keep electing it without ever catching up.
 func (s *Store) lagsWithinTerm(index, term uint64) bool {
-	_, hasTerm := s.logs.firstIndexOfTerm(term)
+	_, logHasTerm := s.logs.firstIndexOfTerm(term)
+	hasTerm := logHasTerm || s.snaps.endsInTerm(term)
 	return hasTerm && !s.hasLogUpTo(index, term)
 }

@@ -120,6 +120,13 @@ func (s *snapshotStore) newestIndexAndSize() (index uint64, size int64) {
 	return s.meta.Index, s.meta.Size
 }
 
+// endsInTerm reports whether the last entry of the newest snapshot has that term.
+func (s *snapshotStore) endsInTerm(term uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.meta != nil && s.meta.Term == term
+}
+
 // writeCheckpoint starts a new part of the archive for the snapshot at (index, term). That part begins with the current term,
 // the vote, and the log after the snapshot. The stable store and the log store are both locked, so that these are consistent.
 func (s *snapshotStore) writeCheckpoint(index, term uint64) error {
