@@ -114,6 +114,9 @@ func TestReleaseRefusesChangedModules(t *testing.T) {
 			t.Errorf("the release failed without saying %q:\n%s", want, out)
 		}
 	}
+	if !strings.HasSuffix(string(out), "and build again\n") {
+		t.Errorf("the release went on after the refusal:\n%s", out)
+	}
 }
 
 func runGo(t *testing.T, args ...string) string {
