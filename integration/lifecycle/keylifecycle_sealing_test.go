@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 
 	"github.com/claviger/claviger"
@@ -125,7 +126,11 @@ func (s *sealingDriver) reencryptData(bool) error {
 			return err
 		}
 	}
-	_, err = s.workload.runClaviger("key", "moved", s.workload.tenant.policyName(), "program:"+guestImage+"/seal", "named:"+guestImage+"/key/db",
-		"--key-version", fmt.Sprint(s.keyVersion), "--key", "approver")
+	moved := []string{"key", "moved", s.workload.tenant.policyName(), "program:" + guestImage + "/seal", "named:" + guestImage + "/key/db",
+		"--key-version", fmt.Sprint(s.keyVersion), "--key", "approver"}
+	_, err = s.workload.runClaviger(moved...)
+	if err != nil && strings.Contains(err.Error(), "write --generation 1") { // the version is under an older root, so follow the advice
+		_, err = s.workload.runClaviger(append(moved, "--generation", "1")...)
+	}
 	return err
 }
