@@ -142,6 +142,8 @@ func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 			low, high = high, low
 		}
 		time.Sleep(10 * time.Second)
+		// The test's requests come on top of raft's own. They claim more entries of the last term, so they are not refused as too frequent.
+		lastTerm := nodes[0].Term()
 		var delay atomic.Int64
 		net.dropRequests(func(_, _ ServerID, request []byte) bool {
 			time.Sleep(time.Duration(delay.Load()))
@@ -152,7 +154,7 @@ func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		granted := func(from, to *testNode) bool {
 			var resp raft.RequestPreVoteResponse
-			args := &raft.RequestPreVoteRequest{RPCHeader: from.trans.rpcHeader(), Term: 1000, LastLogIndex: 1000, LastLogTerm: 999}
+			args := &raft.RequestPreVoteRequest{RPCHeader: from.trans.rpcHeader(), Term: 1000, LastLogIndex: 1000, LastLogTerm: lastTerm}
 			if err := from.trans.RequestPreVote(to.id.raftID(), to.trans.addr, args, &resp); err != nil {
 				t.Error(err)
 			}
