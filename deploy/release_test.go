@@ -38,6 +38,12 @@ func runReleaseUntilGo(t *testing.T, pythonBuild string) string {
 		"deploy/python/build": "#!/bin/sh\n" + pythonBuild,
 		"go":                  "#!/bin/sh\necho 'go has run' >&2; [ $1 = env ]",
 	})
+	return runFailingRelease(t, root)
+}
+
+// runFailingRelease runs deploy/release with the go command in root, and returns its output.
+func runFailingRelease(t *testing.T, root string) string {
+	t.Helper()
 	cmd := exec.Command(filepath.Join(root, "deploy/release"))
 	cmd.Env = []string{"PATH=" + root + ":" + os.Getenv("PATH")}
 	out, err := cmd.CombinedOutput()
@@ -79,6 +85,18 @@ func TestReleaseNamesAnUnavailableToolchain(t *testing.T) {
 	out := runReleaseUntilGo(t, "true")
 	if !strings.Contains(out, "cannot download or run go1.") {
 		t.Errorf("the failure does not name the toolchain:\n%s", out)
+	}
+}
+
+// Somebody who is merely offline must not be told to empty the module cache.
+func TestReleaseNamesUnavailableDependencies(t *testing.T) {
+	root := writeSourceTree(t, map[string]string{
+		"deploy/python/build": "#!/bin/sh\n",
+		"go":                  "#!/bin/sh\n[ $1 != mod ]",
+	})
+	out := runFailingRelease(t, root)
+	if !strings.HasSuffix(out, "cannot load the dependencies\n") {
+		t.Errorf("the failure does not end with the unavailable dependencies:\n%s", out)
 	}
 }
 
