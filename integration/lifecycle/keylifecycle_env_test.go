@@ -50,6 +50,9 @@ type lifecycleEnv struct {
 	mu      sync.Mutex
 	serial  int
 	actions []manualAction
+
+	// keepsFirstRoot is set after a recovery by an earlier release. New key versions then stay under the first root.
+	keepsFirstRoot bool
 }
 
 // nodeSlot says where a node runs.

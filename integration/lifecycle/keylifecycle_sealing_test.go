@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
-	"strings"
 	"syscall"
 
 	"github.com/claviger/claviger"
@@ -128,9 +127,9 @@ func (s *sealingDriver) reencryptData(bool) error {
 	}
 	moved := []string{"key", "moved", s.workload.tenant.policyName(), "program:" + guestImage + "/seal", "named:" + guestImage + "/key/db",
 		"--key-version", fmt.Sprint(s.keyVersion), "--key", "approver"}
-	_, err = s.workload.runClaviger(moved...)
-	if err != nil && strings.Contains(err.Error(), "write --generation 1") { // the version is under an older root, so follow the advice
-		_, err = s.workload.runClaviger(append(moved, "--generation", "1")...)
+	if s.workload.env.keepsFirstRoot {
+		moved = append(moved, "--generation", "1")
 	}
+	_, err = s.workload.runClaviger(moved...)
 	return err
 }

@@ -369,6 +369,7 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	late := early.workloads[slices.IndexFunc(early.workloads, func(w *workload) bool { return w.kind.id == "host" })].secondProject()
 	env.createWorkloads(afterRotation, workloadKinds)
 	env.recoverCluster(false)
+	env.keepsFirstRoot = true
 	write("after the recovery")
 	env.requireNoError(late.addEntry("after the recovery"))
 	env.createWorkloads(afterRecovery, workloadKinds)
