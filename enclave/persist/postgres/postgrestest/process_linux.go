@@ -82,7 +82,8 @@ func (s *Server) Small(t testing.TB, megabytes int) string {
 	t.Cleanup(func() {
 		s.Exec(t, "drop database small with (force)")
 		s.Exec(t, "drop tablespace small")
-		if err := syscall.Unmount(dir, 0); err != nil {
+		// The drop does not wait until the terminated backends have exited, so they may still have files open.
+		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
 		_ = os.Remove(dir)
