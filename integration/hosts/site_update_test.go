@@ -36,10 +36,10 @@ func TestSiteUpdate(t *testing.T) {
 	})
 }
 
-// TestSiteUpdateFromTheRelease updates nodes and hosts of the last release to this tree.
+// TestSiteUpdateFromTheRelease updates nodes and hosts of release 0.6.0 to this tree.
 func TestSiteUpdateFromTheRelease(t *testing.T) {
 	testtier.Long(t)
-	programs := repo.BuildRelease(t, lastRelease, "claviger-fn-sim", "clavigerd-sim")
+	programs := repo.BuildRelease(t, release060, "claviger-fn-sim", "clavigerd-sim")
 	old := programs[0]
 	t.Run("nodes", func(t *testing.T) { testNodeUpdate(t, programs[1]) })
 	t.Run("side by side on one database", func(t *testing.T) { testRollingHostUpdate(t, old) })
@@ -190,7 +190,7 @@ func testRollingHostUpdate(t *testing.T, oldProgram string) {
 // Commits of releases.
 const (
 	filesRelease = "96f6fc3250aac82a7c5202774d123157ae952e02" // its function host keeps projects in files only
-	lastRelease  = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
+	release060   = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
 )
 
 // testNodeUpdate replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
