@@ -117,9 +117,9 @@ func (s *Store) disabledError() error {
 
 // missingError returns python.ErrMissing with its cause, and with instructions for installing the interpreter by hand.
 func (s *Store) missingError(hash python.Hash, cause error) error {
-	return fmt.Errorf("%w, and %w\nRun deploy/python/build in a clone of the source, or set $%s to a mirror. If the file is published, "+
-		"you can also get %s on any machine, and put it next to claviger or into the folder $%s",
-		python.ErrMissing, cause, MirrorVariable, s.redactedURL(hash), python.Variable)
+	return fmt.Errorf("%w, and %w\nRun deploy/python/build in a clone of the source, or get %s on any machine if it is published. "+
+		"Put the file next to claviger, or into the folder $%s if that is set. Alternatively, set $%s to a mirror",
+		python.ErrMissing, cause, s.redactedURL(hash), python.Variable, MirrorVariable)
 }
 
 func fileName(hash python.Hash) string { return fmt.Sprintf("claviger-python-%.12s.tar.gz", hash) }
