@@ -41,7 +41,7 @@ jobs:
       matrix:
         job: ${{ fromJSON(needs.plan.outputs.jobs) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ startsWith(matrix.job, 'run ') && 45 || 120 }}
+    timeout-minutes: ${{ startsWith(matrix.job, 'run ') && 45 || 180 }}
     container:
       # The scripts install Debian's packages. Tests make namespaces and mounts, and leave children for an init process.
       image: golang:1.26-bookworm
