@@ -125,6 +125,7 @@ func TestLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{}
 		s := startScriptedWithLog(t, slog.New(slog.NewTextHandler(log, nil)))
+		synctest.Wait() // the goroutine that logs the leader is independent of the one that applies entries
 		if log.countContaining("level=INFO", "leader changed", "leader="+s.leaderID.short(), "term=5") != 1 {
 			t.Errorf("the leader is not in the log:\n%s", log.buf.String())
 		}
