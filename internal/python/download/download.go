@@ -118,8 +118,8 @@ func (s *Store) disabledError() error {
 // missingError returns python.ErrMissing with its cause, and with instructions for installing the interpreter by hand.
 func (s *Store) missingError(hash python.Hash, cause error) error {
 	return fmt.Errorf("%w, and %w\nRun deploy/python/build in a clone of the source, or get %s on any machine if it is published. "+
-		"Put the file next to claviger, or into the folder $%s if that is set. Alternatively, set $%s to a mirror",
-		python.ErrMissing, cause, s.redactedURL(hash), python.Variable, MirrorVariable)
+		"Put the file next to claviger, or into the folder $%s if that is set. Alternatively, leave $%s unset and set $%s to a mirror",
+		python.ErrMissing, cause, s.redactedURL(hash), python.Variable, python.Variable, MirrorVariable)
 }
 
 func fileName(hash python.Hash) string { return fmt.Sprintf("claviger-python-%.12s.tar.gz", hash) }

@@ -197,6 +197,15 @@ func TestWhenNothingIsDownloaded(t *testing.T) {
 	}
 }
 
+// A folder in $CLAVIGER_PYTHON disables downloads, so the advice to set a mirror does not help by itself.
+func TestAdviceOnMirrorsSaysToUnsetTheFolder(t *testing.T) {
+	_, err := openWith(t, map[string]string{python.Variable: "folder"}).Current()
+	const want = "leave $CLAVIGER_PYTHON unset and set $CLAVIGER_PYTHON_MIRROR"
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}
+
 func TestMirrorThatIsNoURL(t *testing.T) {
 	for _, mirror := range []string{"/srv/files", "file:///srv/files", "::"} {
 		_, err := openWith(t, map[string]string{MirrorVariable: mirror}).Get(t.Context(), hash)
