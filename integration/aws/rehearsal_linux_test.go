@@ -153,16 +153,26 @@ func TestRehearsalFailsWithABrokenModule(t *testing.T) {
 	}
 }
 
-func TestDeploymentOfTheLastReleasePlansNoChange(t *testing.T) {
-	r := newReader(t)
+// TestReleasedDeploymentsPlanNoChange follows the guide with a released module, and then plans the same deployment with today's.
+func TestReleasedDeploymentsPlanNoChange(t *testing.T) {
+	testtier.Release(t)
 	releases := strings.Fields(readFile(t, checkout+"/integration/compat/data/releases.txt"))
-	commit := releases[len(releases)-1]
-	output, err := exec.Command("git", "-C", checkout, "archive", "--output", r.home+"/released.tar", commit, "deploy/aws").CombinedOutput()
-	if err != nil {
-		t.Fatalf("read the module of %s, which needs the full git history: %v\n%s", commit, err, output)
+	for name, c := range map[string]struct{ commit, lastApply string }{
+		"nodes of 0.11.0, which has no guests":  {"74e410a4", "deploy/aws apply"},
+		"nodes and a guest of the last release": {releases[len(releases)-1], "guests="},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newReader(t)
+			output, err := exec.Command("git", "-C", checkout, "archive", "--output", r.home+"/released.tar", c.commit, "deploy/aws").CombinedOutput()
+			if err != nil {
+				t.Fatalf("read the module of %s, which needs the full git history: %v\n%s", c.commit, err, output)
+			}
+			apply := r.lines[indexOfLine(t, r.lines, c.lastApply)]
+			_, variables, _ := strings.Cut(apply, " apply ")
+			r.runAside("mv deploy/aws/*.tf ~ && tar -xf ~/released.tar")
+			r.typeThrough(c.lastApply, "Apply complete")
+			r.runAside("rm deploy/aws/*.tf && mv ~/*.tf deploy/aws")
+			t.Log(r.runAside("tofu -chdir=deploy/aws plan -detailed-exitcode " + variables))
+		})
 	}
-	r.runAside("mv deploy/aws/*.tf ~ && tar -xf ~/released.tar")
-	r.typeThrough("deploy/aws apply", "Apply complete")
-	r.runAside("rm deploy/aws/*.tf && mv ~/*.tf deploy/aws")
-	t.Log(r.runAside(`tofu -chdir=deploy/aws plan -detailed-exitcode -var 'operators=["203.0.113.7/32"]'`))
 }
