@@ -141,7 +141,7 @@ func (c *checker) onCopy(from string, do func(*site) error) error {
 	if err != nil {
 		return err
 	}
-	defer s.stop(false)
+	defer s.close()
 	return do(s)
 }
 
@@ -153,13 +153,13 @@ func (c *checker) checkCluster(dir, name string, newest bool) {
 	var want clusterCase
 	s, err := c.newSite(dir)
 	if err == nil {
+		defer s.close()
 		err = s.load("expected.json", &want)
 	}
 	if err != nil {
 		c.item(name, func() []string { return one(err) })
 		return
 	}
-	defer s.stop(false)
 	recovered := false
 	c.item(name+": recovery", func() []string {
 		err := s.recoverCluster(&want)

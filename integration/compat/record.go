@@ -206,7 +206,7 @@ func (c *checker) recordFolder(kind, dir string) error {
 	if err != nil {
 		return err
 	}
-	defer s.stop(false)
+	defer s.close()
 	folder := filepath.Join(dir, kind)
 	switch kind {
 	case composeFolder:
@@ -291,7 +291,7 @@ func (c *checker) recordDev(dir string) error {
 	if err != nil {
 		return err
 	}
-	defer s.stop(false)
+	defer s.close()
 	want := &clusterCase{About: "the folder of 'claviger dev', which was killed", Archive: devFolder, Resumes: true}
 	if err := s.dev(); err != nil {
 		return err

@@ -49,7 +49,7 @@ var (
 	textFiles   = []string{"*.yaml", lockFile, developmentLock, pinFile, "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
 )
 
-// newSite copies what is stored in from, which may be nothing, and gives it ports of its own.
+// newSite copies what is stored in from, which may be nothing, and gives it ports of its own. The caller must close the site.
 func (c *checker) newSite(from string) (*site, error) {
 	dir, err := os.MkdirTemp(c.tmp, "site-")
 	if err != nil {
@@ -62,10 +62,24 @@ func (c *checker) newSite(from string) (*site, error) {
 	if from == "" {
 		return s, nil
 	}
-	return s, errors.Join(copyTree(dir, from), s.mapPorts(s.ports))
+	if err := errors.Join(copyTree(dir, from), s.mapPorts(s.ports)); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
 }
 
-// given are the ports that sites have got. A port is free while its process is down, and must not go to another site then.
+// close kills the site's processes, and makes its ports available to later sites.
+func (s *site) close() {
+	s.stop(false)
+	givenMu.Lock()
+	defer givenMu.Unlock()
+	for _, port := range s.ports {
+		delete(given, port)
+	}
+}
+
+// given are the ports of the open sites. A port is free while its process is down, and must not go to another site then.
 var (
 	givenMu sync.Mutex
 	given   = map[string]bool{}
