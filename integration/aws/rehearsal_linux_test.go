@@ -156,6 +156,7 @@ func TestRehearsalFailsWithABrokenModule(t *testing.T) {
 // TestReleasedDeploymentsPlanNoChange follows the guide with a released module, and then plans the same deployment with today's.
 func TestReleasedDeploymentsPlanNoChange(t *testing.T) {
 	testtier.Release(t)
+	t.Parallel()
 	releases := strings.Fields(readFile(t, checkout+"/integration/compat/data/releases.txt"))
 	for name, c := range map[string]struct{ commit, lastApply string }{
 		"nodes of 0.11.0, which has no guests":  {"74e410a4", "deploy/aws apply"},
