@@ -67,11 +67,20 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 }
 
 // Key returns a 32-byte key for another library, such as an encrypted database. The name has 1 to 128 visible ASCII characters. Each
-// call asks the cluster, which protects the version from retirement. The caller owns the slice, and should clear it after use.
+// call asks the cluster, which protects the version from retirement.
+//
+// Each call returns a new slice. Do not clear or reuse it while the library is open: some libraries, such as Badger,
+// keep the slice, and would go on to encrypt with zeros.
+//
+// The library decides whether the host can alter the data. One that encrypts without authentication, as Badger does,
+// can return altered data without an error.
 //
 // The first version is 1, and each rotation of the policy's keys adds the next. A rotation does not change the key of a version, so
 // your code must re-encrypt its data to benefit from one. Write the version into the source code: a host that could choose it would
 // pick one that a revoked build knows.
+//
+// After a compromise, copy the data into a new database under the new version. A library's own key rotation often only
+// wraps its data keys again, and a revoked build still knows those. The same holds if you seal a database's key again.
 //
 // Prefer [Keys.Seal] where you can, because a blob identifies its key exactly. If a restore of the cluster loses a rotation,
 // 'claviger repair' repeats it with the same keys. But a new rotation in its place can give that version another key, and Key cannot

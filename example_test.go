@@ -98,12 +98,12 @@ func ExampleKeys_Key() {
 	keys := openOn("laptop")
 	defer keys.Close()
 
-	const version = 1 // raise it when the database has been re-encrypted after a rotation
+	const version = 1 // raise it after a rotation, when the data has been copied into a new database
 	key, err := keys.Key(context.Background(), "database", version)
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer clear(key)
+	// Pass the key to the database, and leave it unchanged: the library may keep the slice for as long as it is open.
 	fmt.Println(len(key), "bytes")
 	// Output: 32 bytes
 }

@@ -111,8 +111,10 @@ func (k Key) Len() (n int) {
 	return n
 }
 
-// Reveal returns a copy of the secret bytes, or nil for a zero or destroyed key. It is the only way to obtain them. Pass the
-// copy to a cipher, and then clear it.
+// Reveal returns a copy of the secret bytes, or nil for a zero or destroyed key. It is the only way to obtain them.
+//
+// Clear the copy only when nothing uses it any more. aes.NewCipher makes its own copy, but a library such as an
+// encrypted database may keep the slice, and would go on to encrypt with zeros. Destroy does not affect the copy.
 func (k Key) Reveal() (out []byte) {
 	k.withBytes(func(b []byte) {
 		if len(b) != 0 {
