@@ -165,7 +165,6 @@ type journal struct {
 	seal          *sealer
 	archive       Archive
 	fence         *fence
-	noFsync       bool
 	observeWrite  func(time.Duration) // receives the duration of each write; may be nil
 	syncScheduled bool                // a call of syncPending has been started
 	work          sync.WaitGroup
@@ -193,9 +192,6 @@ func (j *journal) writeAndSync(recs ...Record) error {
 // writeAsync appends recs in order, and syncs them in the background; see unsyncedWrites. It waits for the previous sync,
 // which gives further entries time to form a batch.
 func (j *journal) writeAsync(recs ...Record) error {
-	if j.noFsync {
-		return j.writeAndSync(recs...)
-	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.appendAll(recs); err != nil {
@@ -234,7 +230,7 @@ func (j *journal) appendAll(recs []Record) error {
 
 // syncSince syncs and records the duration of a write that began at start. The caller holds mu.
 func (j *journal) syncSince(start time.Time) error {
-	err := j.syncArchive(j.noFsync)
+	err := j.syncArchive()
 	if j.observeWrite != nil {
 		j.observeWrite(time.Since(start))
 	}
@@ -256,11 +252,8 @@ func (j *journal) appendRecord(r *Record, associated []byte) error {
 	return nil
 }
 
-// syncArchive makes all appended records durable, unless skip is set. The caller holds mu.
-func (j *journal) syncArchive(skip bool) error {
-	if skip {
-		return nil
-	}
+// syncArchive makes all appended records durable. The caller holds mu.
+func (j *journal) syncArchive() error {
 	if err := j.archive.Sync(); err != nil {
 		return j.tripFence("sync", err)
 	}
@@ -287,10 +280,10 @@ func (j *journal) writeCheckpoint(recs ...Record) error {
 			return err
 		}
 	}
-	return j.syncArchive(j.noFsync)
+	return j.syncArchive()
 }
 
-// trimArchive syncs, even with noFsync, and then drops everything before the last checkpoint. A failed sync (err) stops the
+// trimArchive syncs, and then drops everything before the last checkpoint. A failed sync (err) stops the
 // store. A failed drop (trimErr) does not.
 func (j *journal) trimArchive() (trimErr, err error) {
 	j.mu.Lock()
@@ -298,8 +291,7 @@ func (j *journal) trimArchive() (trimErr, err error) {
 	if err := j.fence.check(); err != nil {
 		return nil, err
 	}
-	const neverSkip = false
-	if err := j.syncArchive(neverSkip); err != nil {
+	if err := j.syncArchive(); err != nil {
 		return nil, err
 	}
 	return j.archive.Drop(), nil

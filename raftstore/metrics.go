@@ -27,7 +27,7 @@ func newMetrics(s *Store, r prometheus.Registerer) *metrics {
 	m.submits = m.addHistogram("submit_seconds", "Time from proposal to applied result on a follower.", seconds)
 	m.batches = m.addHistogram("append_entries", "Entries per non-empty AppendEntries request.",
 		prometheus.ExponentialBuckets(1, 2, 7)) // up to maxAppendEntries
-	m.archived = m.addHistogram("archive_write_seconds", "Time to write one change to the archive, including fsync if enabled.", seconds)
+	m.archived = m.addHistogram("archive_write_seconds", "Time to write one change to the archive, including fsync.", seconds)
 	m.forwardsAccepted = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "claviger_raft_forwarded_taken_total",
 		Help: "Forwarded proposals accepted by this leader.",

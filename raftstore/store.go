@@ -30,8 +30,9 @@ type Config struct {
 	ArchiveKey secret.Key
 	// MarkKey is optional. It lets a reader without ArchiveKey find the archive's epoch: see MarkedFor.
 	MarkKey secret.Key
-	// NoFsyncUnsafe acknowledges entries before they are durable. If a quorum then loses power, a recovery may miss
-	// acknowledged entries.
+	// NoFsyncUnsafe only causes a warning.
+	//
+	// Deprecated: it has no effect. A store syncs every entry before it acknowledges it.
 	NoFsyncUnsafe bool
 
 	Timeouts   Timeouts
@@ -134,6 +135,9 @@ func newStore(cfg Config, seal *sealer) *Store {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
+	if cfg.NoFsyncUnsafe {
+		log.Warn("NoFsyncUnsafe has no effect, because every write is synced; remove the option")
+	}
 	s := &Store{
 		cfg:               cfg,
 		log:               log,
@@ -141,7 +145,7 @@ func newStore(cfg Config, seal *sealer) *Store {
 		stopped:           make(chan struct{}),
 		heartbeatTriggers: make(chan struct{}, maxHeartbeatTriggers),
 	}
-	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, noFsync: cfg.NoFsyncUnsafe}
+	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence}
 	s.trans = newTransport(cfg.ID, cfg.Address, cfg.Dialer, cfg.Timeouts, s.fence, log)
 	s.fsm = newFSM(cfg.Machine, s.trans.members, log)
 	s.trans.snapshotLock = &s.fsm.snapshotLock

@@ -202,8 +202,8 @@ func TestArchiveServerOfAMinority(t *testing.T) {
 	configureArchive(w, "b", "archive: file")
 	configureArchive(w, "c", "archive: remote\narchive_server: "+address)
 	w.StartNode("a", "--genesis")
-	if log := w.Nodes["a"].Tail(); !strings.Contains(log, "fsync is relaxed") {
-		t.Errorf("node a does not say that fsync is relaxed:\n%s", log)
+	if log := w.Nodes["a"].Tail(); !strings.Contains(log, "'fsync: relaxed' has no effect") {
+		t.Errorf("node a does not warn of its fsync setting:\n%s", log)
 	}
 	w.StartNode("b")
 	w.StartNode("c")

@@ -121,7 +121,7 @@ func TestDaemonConfigurations(t *testing.T) {
 		{"remote without a server", "clavigerd-sim", "b.yaml", "archive: bolt", "archive: remote", "archive_server"},
 		{"a server without remote", "clavigerd-sim", "b.yaml", "archive: bolt", "archive_server: 127.0.0.1:1\narchive: bolt", "archive_server"},
 		{"bad archive server", "clavigerd-sim", "b.yaml", "archive: bolt", "archive: remote\narchive_server: here", "archive_server"},
-		{"bad fsync", "clavigerd-sim", "b.yaml", "archive: bolt", "archive: bolt\nfsync: never", "always or relaxed"},
+		{"bad fsync", "clavigerd-sim", "b.yaml", "archive: bolt", "archive: bolt\nfsync: never", "every write is synced"},
 		{"no data", "clavigerd-sim", "b.yaml", "data: data/b", "data: \"\"", "data is missing"},
 		{"bad level", "clavigerd-sim", "b.yaml", "level: info", "level: loud", "log.level"},
 		{"no world", "clavigerd-sim", "b.yaml", "world: world.json", "world: nowhere.json", "nowhere.json"},

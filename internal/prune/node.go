@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/claviger/claviger/kds/api"
 )
@@ -16,9 +15,8 @@ const spareArchives = 2
 
 // Node prunes a node's own disk.
 type Node struct {
-	Data   string        // the node's data directory
-	Copies string        // contains one directory for each node whose archives were uploaded for a recovery
-	Idle   time.Duration // if set, an archive is kept for this long after its last write
+	Data   string // the node's data directory
+	Copies string // contains one directory for each node whose archives were uploaded for a recovery
 	// ReadMembers returns the cluster's members. It must fail unless a quorum has confirmed the result.
 	ReadMembers func(context.Context) (api.Cluster, error)
 }
@@ -41,7 +39,7 @@ func (n Node) Prune(ctx context.Context) (int, error) {
 	if err := CheckSettled(cluster); err != nil {
 		return 0, err
 	}
-	isRecent := func(a Archive) bool { return n.Idle > 0 && time.Since(a.Written) < n.Idle }
+	isRecent := func(Archive) bool { return false }         // a node keeps spare archives instead
 	hasMember := Judge(archives, cluster.Members, isRecent) // sets Keep for the archives that are still needed
 	if !hasMember {
 		return 0, errors.New("no archive on this disk belongs to a running member; nothing was deleted")

@@ -96,20 +96,22 @@ func (n *Node) newStore(m *membership, key, markKey secret.Key) (*raftstore.Stor
 	if files, ok := archive.(*file.Archive); ok && n.cfg.Archive == nil {
 		files.OnFull = n.disk.awaitSpace
 	}
+	if n.cfg.NoFsyncUnsafe {
+		n.log.Warn("NoFsyncUnsafe has no effect, because every write is synced; remove the option")
+	}
 	store, err := n.openStore(raftstore.Config{
-		ID:            n.replica.id,
-		Address:       n.listeners.peerAddr,
-		ClusterID:     m.clusterID,
-		Epoch:         m.Epoch,
-		Machine:       n.observedMachine,
-		Dialer:        n.peers,
-		Archive:       archive,
-		ArchiveKey:    key,
-		MarkKey:       markKey,
-		NoFsyncUnsafe: n.cfg.NoFsyncUnsafe,
-		Timeouts:      n.cfg.Timeouts,
-		Logger:        n.log,
-		Registerer:    n.registry,
+		ID:         n.replica.id,
+		Address:    n.listeners.peerAddr,
+		ClusterID:  m.clusterID,
+		Epoch:      m.Epoch,
+		Machine:    n.observedMachine,
+		Dialer:     n.peers,
+		Archive:    archive,
+		ArchiveKey: key,
+		MarkKey:    markKey,
+		Timeouts:   n.cfg.Timeouts,
+		Logger:     n.log,
+		Registerer: n.registry,
 	})
 	if err != nil {
 		return nil, errors.Join(err, archive.Close())

@@ -99,7 +99,9 @@ type Config struct {
 	// means that the process has no such certificates.
 	Certificates func() []api.CertificateEnd
 
-	// NoFsyncUnsafe acknowledges entries before the archive is durable: see raftstore.Config.
+	// NoFsyncUnsafe only causes a warning.
+	//
+	// Deprecated: it has no effect. A node syncs every entry before it acknowledges it.
 	NoFsyncUnsafe bool
 	// ClassicalClientsUnsafe serves clients that offer no hybrid post-quantum key exchange. Channels between nodes always need one.
 	ClassicalClientsUnsafe bool

@@ -73,9 +73,7 @@ type Config struct {
 	// ArchiveServer is the host:port of claviger-archive. It is required with "remote", and not allowed otherwise. Under
 	// EGo, the host must be an IP address.
 	ArchiveServer string `yaml:"archive_server"`
-	// Fsync is "always" (the default) or "relaxed". With "relaxed", a write is acknowledged once it is in the memory of a
-	// quorum, before it is on their disks. If a quorum is lost at once, through a power cut or kill -9, a recovery may
-	// then lose acknowledged writes.
+	// Fsync has no effect, because a node syncs every write. It accepts "always", and "relaxed" with a warning.
 	Fsync string `yaml:"fsync"`
 	// TimeoutScale multiplies the replication timeouts by 1 to 10. The default of 1 suits a one-way latency of up to 150 ms.
 	TimeoutScale int `yaml:"timeout_scale"`
@@ -292,7 +290,7 @@ func (c *Config) checkArchive() error {
 		c.Fsync = fsyncAlways
 	case fsyncAlways, fsyncRelaxed:
 	default:
-		return fmt.Errorf("%w: fsync %q: write %s or %s", daemon.ErrConfig, c.Fsync, fsyncAlways, fsyncRelaxed)
+		return fmt.Errorf("%w: fsync %q: remove the setting, because every write is synced", daemon.ErrConfig, c.Fsync)
 	}
 	if c.Archive == "" {
 		c.Archive = archiveFile

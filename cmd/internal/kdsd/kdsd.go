@@ -69,7 +69,6 @@ func (c *Config) nodeConfig(p Platform, log *slog.Logger) node.Config {
 		RefuseLinkLocalNames:   p.managed,
 		DataDir:                c.Data,
 		Archive:                c.archiveConstructor(),
-		NoFsyncUnsafe:          c.Fsync == fsyncRelaxed,
 		Clock:                  p.Clock,
 		Logger:                 log,
 		Registry:               prometheus.NewRegistry(),
@@ -85,8 +84,8 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 	nc.Registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	publicCertificate := c.openCertificate(log)
 	nc.Certificates = c.reportCertificateExpiry(publicCertificate, nc.Registry)
-	if nc.NoFsyncUnsafe {
-		log.Warn("fsync is relaxed: if a quorum of nodes is lost at once, a recovery may lose acknowledged writes")
+	if c.Fsync == fsyncRelaxed {
+		log.Warn("'fsync: relaxed' has no effect, because every write is synced; remove the setting")
 	}
 
 	var err error

@@ -126,9 +126,6 @@ func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, 
 		Copies:      filepath.Join(string(folder), manageapi.CopiesDir),
 		ReadMembers: n.Inspector().ReadMembers,
 	}
-	if n.config.Fsync == fsyncRelaxed { // the last records of the current archives may not be on disk yet
-		pruner.Idle = 24 * time.Hour
-	}
 	if n.config.Archive != archiveFile {
 		return
 	}

@@ -324,7 +324,7 @@ func (a notifyingArchive) Append(record []byte) error {
 	return err
 }
 
-// A server that stops keeps the records that were appended but never synced. Stores without fsync depend on that.
+// A server that stops keeps the records that were appended but never synced. Nodes up to 0.12.0 can depend on that.
 func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	t.Parallel()
 	root, arrived := filepath.Join(t.TempDir(), "archives"), make(chan struct{})
