@@ -30,8 +30,7 @@ node policy are trusted. Archives modified within --idle and all other files, in
 kept. DIR must contain the archive of a running member; delete the directory of a removed machine manually.
 
 After a recovery with --accept-lost-entries, copy the old archives elsewhere if you may need them, because this command
-deletes them, including the last two that a node with --setup keeps. With 'fsync: relaxed', current archives can lag by
-up to 1 MiB, so prune rarely and with a long --idle.`,
+deletes them, including the last two that a node with --setup keeps.`,
 		Example: `  claviger cluster prune --cluster cluster.json /var/lib/claviger
   claviger cluster prune --cluster cluster.json --delete /var/lib/claviger`,
 		Args: cobra.ExactArgs(1),

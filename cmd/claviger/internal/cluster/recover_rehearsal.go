@@ -59,7 +59,10 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 		return err
 	}
 	if err := r.checkArchivesIntact(report.Archives); err != nil {
-		return err
+		return errors.Join(r.checkSnapshotReached(&report), err)
+	}
+	if err := r.checkSnapshotReached(&report); err != nil {
+		return fmt.Errorf("%w\nTake a new snapshot", err)
 	}
 	newest := report.Archive(report.Newest)
 	canRestore := newest != nil && newest.Generation > 0 && newest.Refused == ""

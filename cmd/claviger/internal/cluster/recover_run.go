@@ -40,8 +40,9 @@ type recoveryRun struct {
 	target    *folderNode      // the node that runs the recovering enclave
 	documents manageapi.Folder // local directory for the enclave's request and report, and for the operators' responses
 
-	snapshotSources []copySource // the folders of a snapshot that 'cluster restore' has unpacked
-	diskArchives    []string     // the archives in section that this run has read from the nodes' disks
+	snapshot        *snapshot.File // nil until 'cluster restore' has read one
+	snapshotSources []copySource   // the folders of a snapshot that 'cluster restore' has unpacked
+	diskArchives    []string       // the archives in section that this run has read from the nodes' disks
 }
 
 var errSnapshotLosesWrites = cli.Usagef("this recovery starts from a snapshot, so all later writes are lost; sign with --accept-lost-entries")

@@ -39,8 +39,7 @@ type restorer struct {
 	apply    ApplyFunc
 	file     *clusterfile.File
 	manifest *api.Manifest
-	snapshot *snapshot.File // nil until it is read
-	unpacked string         // the folder with its files; empty if it has become the cluster folder
+	unpacked string // the folder with its files; empty if it has become the cluster folder
 	record   restoreRecord
 }
 

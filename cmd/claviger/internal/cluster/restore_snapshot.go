@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
 )
 
 // snapshotCopies is the prefix of the directories on the recovering node that receive a snapshot's files.
@@ -121,6 +122,30 @@ func (r *restorer) checkRecords() error {
 		r.streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))
 	}
 	return nil
+}
+
+// checkSnapshotReached fails if no history in a verified report reaches the position that the snapshot records.
+func (r *recoveryRun) checkSnapshotReached(report *node.RecoveryReport) error {
+	position, err := r.readSnapshotPosition()
+	if err != nil {
+		return err
+	}
+	newest := report.Archive(report.Newest)
+	if newest == nil {
+		return position.CheckReached(0, 0)
+	}
+	return position.CheckReached(newest.Epoch, newest.Index)
+}
+
+// readSnapshotPosition returns the zero Position if the run uses no snapshot.
+func (r *recoveryRun) readSnapshotPosition() (snapshot.Position, error) {
+	if r.snapshot != nil {
+		return r.snapshot.Position, nil
+	}
+	if isFromSnapshot(r.dir) {
+		return snapshot.ReadPosition(r.dir)
+	}
+	return snapshot.Position{}, nil
 }
 
 // shareFolders returns the folders to search for the operators' encrypted shares.

@@ -80,6 +80,9 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	if err != nil {
 		return nil, err
 	}
+	if err := r.checkSnapshotReached(st.verified.report); err != nil {
+		r.streams.Notice("warning: " + err.Error()) // no refusal, because nothing better may be left
+	}
 	pending, err := r.readPending(st.verified)
 	if err != nil {
 		return nil, err
@@ -221,6 +224,8 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return laterState
 	case !quorumWasRead && !stoppedAsPlanned:
 		return fmt.Sprintf("only %d of %d nodes are left, and the others may have had later entries", current, slots)
+	case r.spec.HasRelaxedFsync() && !stoppedAsPlanned: // an archive does not say which release has written it
+		return "cluster.yaml has 'fsync: relaxed', with which nodes up to release 0.12.0 kept entries only in memory"
 	}
 	return ""
 }

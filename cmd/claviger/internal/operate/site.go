@@ -150,7 +150,7 @@ type machine struct {
 	key        tls.Certificate // the management key that remote presents
 	authorized bool            // remote is the management API, and key has the required role there
 
-	copiedIndex uint64 // a Raft index that its copy in a snapshot reaches; 0 if unknown
+	copiedIndex uint64 // a Raft index that its copy in a snapshot should reach; 0 if unknown
 }
 
 func (m *machine) String() string {

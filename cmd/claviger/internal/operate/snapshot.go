@@ -1,7 +1,7 @@
 package operate
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -38,7 +37,7 @@ type snapshotResult struct {
 	Shares    int      `json:"shares"` // number of encrypted recovery shares
 	Quorum    bool     `json:"quorum"` // a quorum of the copies is confirmed to be up to date
 
-	index uint64 // a Raft index that the newest copy reaches
+	index uint64 // a Raft index that the newest copy reaches, unless the snapshot is incomplete
 }
 
 type snapshotOptions struct {
@@ -66,7 +65,8 @@ The new FILE also gets cluster.yaml, cluster.json, the node policy and the encry
 The nodes keep serving. A management key with the role backup is enough.
 
 The exit code is 0 only for a complete snapshot. The command still writes FILE, says what it lacks, and exits with code 1 if it finds a
-damaged disk, too few shares, or no quorum. So it can save the last running node before a restore.
+damaged disk, archives that end too early, too few shares, or no quorum.
+So it can save the last running node before a restore.
 
 The command records the snapshot's SHA-256 in DIR, where 'claviger cluster restore' checks it. Commit or share that change.`,
 		Example: "  claviger cluster snapshot production monday.zip",
@@ -88,9 +88,13 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if errors.Is(err, errNoShares) {
 				err = fmt.Errorf("%w\nIf the operators keep their shares elsewhere, add --allow-missing-shares", err)
 			}
+			quality := "verified"
+			if errors.Is(err, snapshot.ErrIncomplete) {
+				quality = "INCOMPLETE"
+			}
 			return errors.Join(err, streams.Print(r, func(w io.Writer) {
-				fmt.Fprintf(w, "Wrote %s, with verified copies of epoch %d from the nodes %s.\nSHA-256 %s\n",
-					r.File, r.Epoch, strings.Join(r.Nodes, ", "), r.SHA256)
+				fmt.Fprintf(w, "Wrote %s, with %s copies of epoch %d from the nodes %s.\nSHA-256 %s\n",
+					r.File, quality, r.Epoch, strings.Join(r.Nodes, ", "), r.SHA256)
 			}))
 		},
 	}
@@ -129,13 +133,22 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	}
 	defer os.RemoveAll(draft)
 
+	if s.spec.HasRelaxedFsync() {
+		s.Streams.Notice("warning: remove 'fsync: relaxed' from cluster.yaml. " +
+			"It has no effect on current nodes, and those up to release 0.12.0 leave writes out of their snapshots")
+	}
 	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
 	r.Nodes, confirmed = copyNodes(ctx, nodes, view, draft)
+	r.Quorum = 2*confirmed > len(view.Members)
+	if r.Quorum {
+		if err := dropShortCopies(draft, nodes, r); err != nil {
+			return nil, err
+		}
+	}
 	for _, m := range nodes {
 		r.index = max(r.index, m.copiedIndex)
 	}
-	r.Quorum = 2*confirmed > len(view.Members)
 	problems := problemsOf(nodes)
 	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
 	if len(r.Nodes) == 0 || (options.needsQuorum && !r.Quorum) || ctx.Err() != nil {
@@ -155,6 +168,12 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 		sharesErr = nil
 	}
 	switch {
+	case !r.Quorum && errors.Is(problems, snapshot.ErrShortArchive):
+		incomplete := fmt.Errorf("%w: %s.\n"+
+			"It may restore nothing. Keep your earlier snapshots, and stop no node that still runs.\n"+
+			"If the nodes run release 0.12.0 or earlier with 'fsync: relaxed', remove that setting, "+
+			"and run 'claviger cluster apply'", snapshot.ErrIncomplete, tooFew)
+		return r, errors.Join(incomplete, sharesErr, problems)
 	case !r.Quorum:
 		noQuorum := fmt.Errorf("the snapshot was written without a quorum: %s.\n"+
 			"It can be restored, but may lack the latest changes, such as a revocation. Keep your earlier snapshots, and stop no node that still runs", tooFew)
@@ -194,6 +213,8 @@ func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, 
 		err := copyNode(ctx, m, view, filepath.Join(draft, m.Name))
 		if err != nil && !errors.Is(err, errUnconfirmed) {
 			m.problem = err
+		}
+		if !isIntactCopy(err) {
 			continue
 		}
 		slots = append(slots, m.Name)
@@ -204,8 +225,8 @@ func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, 
 	return slots, confirmed
 }
 
-// copyNode copies a node's recovery files into dir, and verifies them. With errUnconfirmed it keeps the copy, which is
-// intact but may be outdated. After any other error it removes the partial copy.
+// copyNode copies a node's recovery files into dir, and verifies them. After an error it removes the copy, unless
+// isIntactCopy holds.
 func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir string) (err error) {
 	if !m.isServing() {
 		return m.checkServing(ctx)
@@ -219,14 +240,14 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 			return err
 		}
 	}
-	index := readAppliedIndex(ctx, m.remote) // before the copy, so that the copy reaches it
 	for attempt := range copyAttempts {
 		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil { // the first attempt does not wait
 			return err
 		}
-		err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
-		cannotImprove := quorumIsLost || attempt == copyAttempts-1
-		if err == nil || (errors.Is(err, errUnconfirmed) && cannotImprove) {
+		var index uint64
+		index, err = copyAndCheck(ctx, m, dir)
+		cannotImprove := (quorumIsLost && errors.Is(err, errUnconfirmed)) || attempt == copyAttempts-1
+		if err == nil || (isIntactCopy(err) && cannotImprove) {
 			m.copiedIndex = index
 			return err
 		}
@@ -237,24 +258,47 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 	return err
 }
 
-// readAppliedIndex returns the last Raft index that an attested node has applied, or 0. Only its metrics have that number.
-// A failure must not prevent a snapshot, which may be the last chance to save the node's data.
-func readAppliedIndex(ctx context.Context, remote cluster.Remote) (index uint64) {
+// readProgress asks an attested node how far its log has come. It returns zeros after a failure, which must not
+// prevent a snapshot: that may be the last chance to save the node's data.
+func readProgress(ctx context.Context, remote cluster.Remote) (progress snapshot.Progress) {
 	const maxMetrics = 16 << 20
-	_ = remote.Read(ctx, manageapi.AdminPath+"metrics", 0, maxMetrics, func(body io.Reader) error {
-		lines := bufio.NewReader(body)
-		for {
-			line, err := lines.ReadString('\n') // fails for a line that the host has cut short
-			if err != nil {
-				return err
-			}
-			if text, found := strings.CutPrefix(line, "claviger_raft_applied_index "); found {
-				value, _ := strconv.ParseFloat(strings.TrimSpace(text), 64) // large values have an exponent
-				index = uint64(value)
-			}
-		}
+	_ = remote.Read(ctx, manageapi.AdminPath+"metrics", 0, maxMetrics, func(body io.Reader) (err error) {
+		progress, err = snapshot.ParseProgress(body)
+		return err
 	})
-	return index
+	return progress
+}
+
+// copyAndCheck makes one attempt to copy a node. It returns the Raft index that the copy should reach, or 0.
+func copyAndCheck(ctx context.Context, m *machine, dir string) (index uint64, err error) {
+	progress := readProgress(ctx, m.remote) // before the copy, so that the copy reaches it
+	err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
+	if errors.Is(err, errUnconfirmed) {
+		progress.Records = 0 // a stalled disk may hold back records that the node has never acknowledged
+	} else if err != nil {
+		return 0, err
+	}
+	return progress.Applied, cmp.Or(progress.CheckCopy(dir, m.Status.ServerID), err)
+}
+
+// isIntactCopy reports whether a copy that has ended with err matches the node's hashes, although it may be outdated.
+func isIntactCopy(err error) bool {
+	return err == nil || errors.Is(err, errUnconfirmed) || errors.Is(err, snapshot.ErrShortArchive)
+}
+
+// dropShortCopies removes the copies that end too early from a draft that has a quorum without them.
+func dropShortCopies(draft string, nodes []*machine, r *snapshotResult) error {
+	for _, m := range nodes {
+		if !errors.Is(m.problem, snapshot.ErrShortArchive) {
+			continue
+		}
+		if err := os.RemoveAll(filepath.Join(draft, m.Name)); err != nil {
+			return err
+		}
+		m.copiedIndex = 0
+		r.Nodes = slices.DeleteFunc(r.Nodes, func(slot string) bool { return slot == m.Name })
+	}
+	return nil
 }
 
 func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) error {

@@ -19,6 +19,26 @@ const Marker = "recovery/snapshot.sha256"
 // originalFile keeps the snapshot's complete cluster.yaml, for the operators to review.
 const originalFile = "recovery/snapshot-cluster.yaml"
 
+// positionFile keeps the snapshot's position, in positionFormat.
+const positionFile = "recovery/snapshot.position"
+
+// ReadPosition returns the position of the snapshot from which MakeFolder has made dir. It is zero if release 0.12.0
+// or earlier has made the folder.
+func ReadPosition(dir string) (Position, error) {
+	raw, err := manageapi.Folder(dir).Read(positionFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return Position{}, nil
+	}
+	if err != nil {
+		return Position{}, err
+	}
+	var p Position
+	if _, err := fmt.Sscanf(string(raw), positionFormat, &p.Epoch, &p.Index, &p.Sequence); err != nil {
+		return Position{}, fmt.Errorf("%s: %w", filepath.Join(dir, positionFile), err)
+	}
+	return p, nil
+}
+
 // Restore reads a snapshot, and calls MakeFolder.
 func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret string)) error {
 	file, err := Read(s, name, filepath.Dir(filepath.Clean(dir)))
@@ -54,6 +74,10 @@ func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, sec
 		return err
 	}
 	if err := errors.Join(completeFolder(draft, newKey), clusterspec.Write(draft, Marker, []byte(f.SHA256.String()))); err != nil {
+		return err
+	}
+	position := fmt.Appendf(nil, positionFormat, f.Position.Epoch, f.Position.Index, f.Position.Sequence)
+	if err := clusterspec.Write(draft, positionFile, position); err != nil {
 		return err
 	}
 	s.Notice(fmt.Sprintf("the snapshot has the SHA-256 %s. %s gets a new setup.key and a new join key.\n"+

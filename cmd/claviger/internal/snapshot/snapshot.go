@@ -56,6 +56,22 @@ func (p Position) IsAheadOf(epoch, index uint64) bool {
 	return p.Epoch > epoch || (p.Epoch == epoch && p.Index > index)
 }
 
+// ErrIncomplete says that a snapshot's archives end before the position that it records.
+var ErrIncomplete = errors.New("the snapshot is incomplete")
+
+// CheckReached returns ErrIncomplete if the newest history that an enclave has read from the snapshot ends before p.
+func (p Position) CheckReached(epoch, index uint64) error {
+	if !p.IsAheadOf(epoch, index) {
+		return nil
+	}
+	found := fmt.Sprintf("only up to entry %d of epoch %d", index, epoch)
+	if index == 0 {
+		found = "no entry"
+	}
+	return fmt.Errorf("%w: it was taken at entry %d of epoch %d, but the enclave has read %s",
+		ErrIncomplete, p.Index, p.Epoch, found)
+}
+
 var topLevelName = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
 
 // Allows reports whether a snapshot may contain a member with this name. It allows no private key, no program, and no path
