@@ -7,7 +7,10 @@
 // # Adding a kind of TEE
 //
 // The list in kinds.go has every kind of TEE. To add one, add an entry there, with a function that opens it. The verification of its
-// evidence belongs in the vendor's verifier in package attest, and its simulator in enclave/sim. No other code knows the kinds.
+// evidence belongs in the vendor's verifier in package attest, and its simulator in enclave/sim.
+//
+// Much other code also tells the kinds apart: constraints, policy documents, feature levels, the commands and the
+// TypeScript client. Search for an existing kind, such as attest.Nitro, to find it.
 //
 // Packages pod and gramine are not in that list. They are never detected automatically, and no key node runs in them. Flags of
 // claviger-guest select them.
