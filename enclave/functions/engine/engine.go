@@ -134,6 +134,15 @@ const maxInterpreterFrames = 1900
 // New compiles and boots the JavaScript engine, which takes about 0.7 s in Compiler mode. The context applies only to
 // that work, not to the lifetime of the Engine.
 func New(ctx context.Context, cfg Config) (*Engine, error) {
+	rewritten, err := jsmodule.Metered()
+	if err != nil {
+		return nil, fmt.Errorf("engine: instrument the JavaScript engine: %w", err)
+	}
+	return newFromModule(ctx, cfg, rewritten)
+}
+
+// newFromModule is New for a given module of the JavaScript engine.
+func newFromModule(ctx context.Context, cfg Config, rewritten *meter.Result) (*Engine, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -162,10 +171,6 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 		e.maxDepth = maxInterpreterFrames
 	default:
 		return nil, fmt.Errorf("%w: Mode is %d, want Compiler or Interpreter", ErrConfig, cfg.Mode)
-	}
-	rewritten, err := jsmodule.Metered()
-	if err != nil {
-		return nil, fmt.Errorf("engine: instrument the JavaScript engine: %w", err)
 	}
 	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory / pageSize))
 

@@ -87,9 +87,17 @@ func (h *testHost) Now() time.Time {
 	return h.now
 }
 
-// The deadline is far away, so that on a busy machine the limit under test is met first; TestDeadline has a near one.
+// sharedConfig has a distant deadline, so that on a busy machine the limit under test is met first.
+func sharedConfig() Config {
+	limits := Limits{Memory: 32 << 20, Deadline: 10 * time.Minute, LoadDeadline: 10 * time.Minute}
+	return Config{Mode: Compiler, Limits: limits, Concurrency: 8, Idle: 32, Code: KeptCode()}
+}
+
 var sharedEngine = sync.OnceValues(func() (*Engine, error) {
-	return New(context.Background(), Config{Mode: Compiler, Limits: Limits{Memory: 32 << 20, Deadline: 10 * time.Minute, LoadDeadline: 10 * time.Minute}, Concurrency: 8, Idle: 32, Code: KeptCode()})
+	if *collectOften {
+		return collectingEngine()
+	}
+	return New(context.Background(), sharedConfig())
 })
 
 // engineFor returns the engine that all tests share: compiling it takes most of a second.

@@ -209,7 +209,8 @@ func (in *instance) call(ctx context.Context, fn export, args ...uint64) (uint64
 func (in *instance) reenter(ctx context.Context, fn export, args ...uint64) uint64 {
 	v, err := in.invokeFunction(ctx, &in.nestedFns, &in.nestedStack, fn, args)
 	if err != nil {
-		stateOf(ctx).halt(ErrTrap)
+		st := stateOf(ctx)
+		st.halt(st.classifyFailure(err))
 	}
 	return v
 }

@@ -6,7 +6,7 @@ import "github.com/claviger/claviger/enclave/functions/engine/meter"
 // such as operators. Other bugs are fixed in prelude/repairs.js. Package meter refuses a build in which the old instructions
 // do not occur exactly once, so upgrading the engine forces a review of whether each patch is still needed.
 var corrections = []meter.Correction{{
-	// js_bigint_float64_cmp compares exponents and ignores the sign, so -1n < 0.5 was false. Local 3 holds the exponent
+	// js_bigint_float64_cmp compares exponents and ignores the sign, so -1n < -0.5 was false. Local 3 holds the exponent
 	// of the BigInt, local 0 holds that of the Number, and local 6 holds their common sign.
 	Fault: "comparing a negative BigInt with a Number",
 	Old: []byte{
@@ -43,6 +43,15 @@ var corrections = []meter.Correction{{
 	Old:   []byte{0x20, 0x00, 0x28, 0x02, 0x0c, 0x20, 0x00, 0x28, 0x02, 0x10, 0x20, 0x02, 0x10}, // s.line_num, s.col_num, local.get 2, call
 	New:   []byte{0x20, 0x00, 0x28, 0x02, 0x1c, 0x20, 0x00, 0x28, 0x02, 0x20, 0x20, 0x02, 0x10}, // s.token.line_num, s.token.col_num, …
 },
+	// js_relational_slow compares a BigInt exactly with a flat string, but converts a concatenated one to a Number.
+	// Locals 7 and 8 hold the tags of the operands.
+	insertBetween("comparing a BigInt with a concatenated string",
+		nil,
+		[]byte{
+			0x20, 0x07, 0x20, 0x07, 0x41, 0x7a, 0x46, 0x6b, 0x21, 0x07, // if tag == JS_TAG_STRING_ROPE tag = JS_TAG_STRING
+			0x20, 0x08, 0x20, 0x08, 0x41, 0x7a, 0x46, 0x6b, 0x21, 0x08,
+		},
+		[]byte{0x20, 0x08, 0x41, 0x77, 0x47, 0x20, 0x08, 0x41, 0x07, 0x47, 0x71, 0x0d, 0x00, 0x20, 0x07, 0x41, 0x79}),
 	// The parser records source positions for statements and calls, but not for expressions that are returned, tested,
 	// declared or destructured. So an error such as reading a property of undefined was attributed to an earlier line.
 	// These patches record those positions too.
