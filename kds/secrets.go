@@ -230,7 +230,9 @@ func (s *Service) writeSecret(ctx context.Context, req *api.SecretWrite) (_ api.
 			return api.SecretInfo{}, err
 		}
 	}
-	return describeSecret(done.Secret), nil
+	info := describeSecret(done.Secret)
+	info.Index = s.machine.Applied()
+	return info, nil
 }
 
 // ListSecrets describes the secrets of a policy. The caller must be an approver, a writer, or an enclave that satisfies the policy.

@@ -137,6 +137,9 @@ type Usage struct {
 
 	Holders     []PolicyHolder `json:"holders,omitempty" since:"11"`      // refused requests and offers first, then by counter, and retired ones last
 	MoreHolders uint64         `json:"more_holders,omitempty" since:"11"` // number of holders that are not listed
+
+	// Forgotten means that the node has dropped evidence from its table since its start, so Evidence may be incomplete.
+	Forgotten bool `json:"forgotten,omitempty" since:"18"`
 }
 
 // PolicyUse records that a build got keys of a counter.

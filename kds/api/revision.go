@@ -31,7 +31,8 @@ import (
 //	   (also HoldReply.Changes, and the members in HoldReply and VersionsReply)
 //	16 audit trails, refusals, Build.ConfigID, and HoldReply.Unrecorded
 //	17 the members of a team, and the limit and number of its policies
-func KnownRevision() uint64 { return 17 }
+//	18 SecretInfo.Index and Usage.Forgotten
+func KnownRevision() uint64 { return 18 }
 
 // Revision is the API revision of an earlier release. Its value never changes.
 //

@@ -58,6 +58,10 @@ type SecretInfo struct {
 	Deleted bool      `json:"deleted,omitempty" since:"12"`
 	// Unconfirmed means that a recovery has lost entries, so a later version may have existed. Nobody can read the secret then.
 	Unconfirmed bool `json:"unconfirmed,omitempty" since:"12"`
+
+	// Index is set only in the reply to a write or deletion. It is the last log entry that the node had applied when it
+	// replied. A copy of the state that ends earlier is outdated.
+	Index uint64 `json:"index,omitempty" since:"18"`
 }
 
 // SecretRequest names one secret of a policy. It is the body of POST /v1/secrets/read, which needs evidence. It is also the body of POST

@@ -80,6 +80,9 @@ type Snapshot struct {
 	ServerID api.ID   `json:"server_id"`
 	Current  bool     `json:"current"` // a quorum has confirmed that the node had all committed entries
 	Files    []Hashed `json:"files"`
+	// Index is a Raft index that the files reach. If Current is set, it covers every write that was acknowledged before
+	// the request. Nodes up to release 0.12.0 omit it.
+	Index uint64 `json:"index,omitempty"`
 }
 
 // Hashed describes the first Size bytes of a file below FilesPath.
