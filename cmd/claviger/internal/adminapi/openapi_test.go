@@ -157,7 +157,8 @@ func TestOpenAPIHasEveryField(t *testing.T) {
 		"Status": statusReply{}, "Team": teamReply{}, "PolicyList": policyListReply{}, "Policy": policyReply{},
 		"PlanRequest": planRequest{}, "Statement": statementReply{}, "Rejection": rejectionReply{},
 		"SecretList": secretListReply{}, "SecretRequest": secretRequest{}, "StoredSecret": storedSecretReply{},
-		"AuditPage": auditReply{}, "AttestRequest": api.AttestRequest{}, "Attestation": attestReply{}, "Problem": problem{},
+		"SecretDeletion": secretTarget{},
+		"AuditPage":      auditReply{}, "AttestRequest": api.AttestRequest{}, "Attestation": attestReply{}, "Problem": problem{},
 	} {
 		compareFields(t, name, reflect.TypeOf(value), objectAt(spec, "components", "schemas", name))
 	}

@@ -26,6 +26,7 @@ type request struct {
 	srv     *server
 	cluster connect.Flags // writes to notices
 	notices noticeBuffer
+	logged  []any // further attributes of the request's log line
 
 	team   string
 	name   string // TEAM/NAME

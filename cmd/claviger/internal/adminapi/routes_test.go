@@ -50,6 +50,7 @@ func TestTwoApproversUseEveryRoute(t *testing.T) {
 		for _, done := range []string{allowRequest("new"), revokeRequest("next"), s.replacementRequest(documentAllowing("new", "old")), toJSON(object{"create": documentAllowing("old", "new")})} {
 			s.bob.previewChange(done).wantField("state", "unchanged")
 		}
+		s.writer.post(shopPath+"/secrets/delete", `{"name": "db"}`).wantField("version", 2)
 		checkAttestation(s)
 	})
 	for name, operation := range listOperations() {

@@ -21,8 +21,14 @@ func (r *request) listSecrets(ctx context.Context) (reply, error) {
 	return &secretListReply{Secrets: append([]api.SecretInfo{}, list.Secrets...), Unconfirmed: list.Unconfirmed}, err
 }
 
+// secretTarget names the secret that a request changes.
+type secretTarget struct {
+	Name     string  `json:"name"`
+	Expected *uint64 `json:"expected_version"`
+}
+
 type secretRequest struct {
-	Name   string             `json:"name"`
+	secretTarget
 	Value  string             `json:"value"`
 	Base64 []byte             `json:"base64"`
 	Fields map[string]*string `json:"fields"` // pointers, so that null is not stored as an empty text
@@ -39,9 +45,6 @@ func (r *request) putSecret(ctx context.Context) (reply, error) {
 	if err := r.decodeBody(&in); err != nil {
 		return nil, err
 	}
-	if err := api.CheckSecretName(in.Name); err != nil {
-		return nil, err
-	}
 	format, value, err := in.content()
 	if err != nil {
 		return nil, err
@@ -52,15 +55,39 @@ func (r *request) putSecret(ctx context.Context) (reply, error) {
 		return nil, invalidf("the value has U+FFFD or half of a surrogate pair, so it was probably damaged; send any bytes as base64")
 	}
 
-	write := secret.Write{Policy: r.name, PolicyID: r.id, Name: in.Name, Format: format, Value: value}
-	version, warnings, err := secret.Put(ctx, r.cluster, r.srv.key, write)
+	return r.changeSecret(ctx, in.secretTarget, format, value)
+}
+
+func (r *request) deleteSecret(ctx context.Context) (reply, error) {
+	var in secretTarget
+	if err := r.decodeBody(&in); err != nil {
+		return nil, err
+	}
+	return r.changeSecret(ctx, in, "", nil)
+}
+
+// changeSecret writes the next version of a secret. Without a format, that version is a deletion.
+func (r *request) changeSecret(ctx context.Context, in secretTarget, format string, value []byte) (reply, error) {
+	if err := api.CheckSecretName(in.Name); err != nil {
+		return nil, err
+	}
+	change, command := secret.Put, "put"
+	if format == "" {
+		change, command = secret.Delete, "delete"
+	}
+	r.logged = append(r.logged, "secret", in.Name)
+	version, warnings, err := change(ctx, r.cluster, r.srv.key, secret.Write{
+		Policy: r.name, PolicyID: r.id, Name: in.Name, Format: format, Value: value, Expected: in.Expected,
+	})
 	if admin.Code(err) == admin.CodeNotAuthorized {
-		return nil, problemf(admin.CodeNotAuthorized, "nothing was stored: the key %s cannot store a secret of %s alone. "+
-			"Use a writer's server, or collect the approvers' signatures with 'claviger secret put --out'", r.srv.signer, r.name)
+		return nil, problemf(admin.CodeNotAuthorized, "nothing was changed: the key %s cannot change a secret of %s "+
+			"alone. Use a writer's server, or collect the approvers' signatures with 'claviger secret %s --out'",
+			r.srv.signer, r.name, command)
 	}
 	if err != nil {
 		return nil, err
 	}
+	r.logged = append(r.logged, "version", version)
 	out := &storedSecretReply{Name: in.Name, Version: version}
 	out.addWarnings(warnings...)
 	return out, nil

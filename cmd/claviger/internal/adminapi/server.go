@@ -8,9 +8,12 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/mux"
+	"golang.org/x/time/rate"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -41,6 +44,8 @@ type server struct {
 	readOnly bool
 	log      *slog.Logger // never receives the body of a request, or the text of an error, which could quote it
 
+	refusals sync.Map // a *refusalCount for each code
+
 	drafts  draftStore
 	readers semaphore
 	writer  semaphore // one change at a time, so that the checks of each see the result of the previous one
@@ -67,6 +72,7 @@ const (
 	openAPIPath   = "/v1/openapi.json"
 	policyPath    = "/v1/policies/{team}/{name}"
 	statementPath = policyPath + "/statements/{hash}"
+	deletionPath  = policyPath + "/secrets/delete"
 	auditPath     = policyPath + "/audit"
 )
 
@@ -81,6 +87,7 @@ var routes = []route{
 	{method: http.MethodPost, path: statementPath + "/reject", access: signsChange, handle: (*request).rejectStatement},
 	{method: http.MethodGet, path: policyPath + "/secrets", access: signsRead, handle: (*request).listSecrets},
 	{method: http.MethodPost, path: policyPath + "/secrets", access: signsChange, handle: (*request).putSecret, body: true},
+	{method: http.MethodPost, path: deletionPath, access: signsChange, handle: (*request).deleteSecret, body: true},
 	{method: http.MethodGet, path: auditPath, access: signsRead, handle: (*request).readAudit},
 	{method: http.MethodPost, path: "/v1/attest", access: needsNoKey, handle: (*request).attestEvidence, body: true},
 }
@@ -99,11 +106,11 @@ func (srv *server) newHandler(guard loopback.Guard) http.Handler {
 	for path, methods := range allowed {
 		router.Path(path).HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Allow", strings.Join(methods, ", "))
-			writeReply(w, problemf(codeWrongMethod, "this route takes %s", strings.Join(methods, " or ")))
+			srv.refuseCall(w, problemf(codeWrongMethod, "this route takes %s", strings.Join(methods, " or ")))
 		})
 	}
 	router.NotFoundHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		writeReply(w, problemf(codeNoRoute, "there is no such route; GET %s lists them", openAPIPath))
+		srv.refuseCall(w, problemf(codeNoRoute, "there is no such route; GET %s lists them", openAPIPath))
 	})
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -112,14 +119,29 @@ func (srv *server) newHandler(guard loopback.Guard) http.Handler {
 		case err == nil:
 			router.ServeHTTP(w, r)
 		case errors.Is(err, loopback.ErrHost):
-			writeReply(w, problemf(codeWrongHost, "%v", err))
+			srv.refuseCall(w, problemf(codeWrongHost, "%v", err))
 		case errors.Is(err, loopback.ErrBrowser):
-			writeReply(w, problemf(codeBrowser, "%v, because no web page may sign as you", err))
+			srv.refuseCall(w, problemf(codeBrowser, "%v, because no web page may sign as you", err))
 		default:
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			writeReply(w, problemf(codeWrongToken, "send 'Authorization: Bearer' with the content of the token file, which is new after each start"))
+			srv.refuseCall(w, problemf(codeWrongToken, "send 'Authorization: Bearer' with the content of the token file, which is new after each start"))
 		}
 	})
+}
+
+// refuseCall answers a call that reaches no route. It logs nothing that the caller has sent, which could be a token.
+// Any web page can cause such calls, so each code gets one line a second, with its total since the server's start.
+func (srv *server) refuseCall(w http.ResponseWriter, p *problem) {
+	stored, _ := srv.refusals.LoadOrStore(p.Code, &refusalCount{line: rate.Sometimes{Interval: time.Second}})
+	count := stored.(*refusalCount)
+	total := count.total.Add(1)
+	count.line.Do(func() { srv.log.Warn("request", "outcome", p.Code, "total", total) })
+	writeReply(w, p)
+}
+
+type refusalCount struct {
+	total atomic.Uint64
+	line  rate.Sometimes
 }
 
 func bearerToken(r *http.Request) string {
@@ -144,7 +166,8 @@ func (srv *server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) 
 		result.addWarnings(warning)
 	}
 	if rt.access == signsChange || err != nil {
-		srv.log.Info("request", "route", rt.method+" "+rt.path, "policy", req.name, "statement", req.hash, "outcome", outcome)
+		line := []any{"route", rt.method + " " + rt.path, "policy", req.name, "statement", req.hash, "outcome", outcome}
+		srv.log.Info("request", append(line, req.logged...)...)
 	}
 	writeReply(w, result)
 }

@@ -36,6 +36,8 @@ type writeFlags struct {
 	expires string
 	id      string // the policy's ID; if empty, the policy is looked up by name
 
+	expected *uint64 // see Write.Expected
+
 	withoutFiles bool // skips compareWithStored
 	notesFirst   bool // prints the notes before signing, while a passphrase or a hardware key still lets the user stop
 }
@@ -92,6 +94,9 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 		if err != nil {
 			return err
 		}
+		if err := f.checkExpected(p, r.statement.Version-1); err != nil {
+			return err
+		}
 		r.document = document
 		r.notes = notes
 		return r.noteWaitingRevocations(current, v.Target.Now())
@@ -118,6 +123,14 @@ func (f *writeFlags) putValue(ctx context.Context, p path, v *value) (*report, e
 		return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
 	}
 	return f.startRequest(ctx, p, v.notes, draft)
+}
+
+// deleteValue starts the request that deletes a secret.
+func (f *writeFlags) deleteValue(ctx context.Context, p path) (*report, error) {
+	draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+		return c.DraftDeletion(ctx, id, p.name, lastDay)
+	}
+	return f.startRequest(ctx, p, nil, draft)
 }
 
 // compareWithStored adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
@@ -218,10 +231,7 @@ func deleteCommand(s *cli.Streams) *cobra.Command {
 			if err := f.checkFlags(p); err != nil {
 				return err
 			}
-			draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
-				return c.DraftDeletion(ctx, id, p.name, lastDay)
-			}
-			return f.printReport(f.startRequest(cmd.Context(), p, nil, draft))
+			return f.printReport(f.deleteValue(cmd.Context(), p))
 		},
 	}
 	f.registerNew(s, cmd)
