@@ -447,7 +447,12 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/operate": groupRule(
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec",
 		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/snapshot", "cmd/internal/manageapi",
-		"cmd/internal/timeservers",
+		"cmd/claviger/internal/recovery", "cmd/internal/timeservers",
+	),
+	"cmd/claviger/internal/recovery": groupRule(
+		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/collateral", "cmd/claviger/internal/snapshot", "cmd/internal/clearshare",
+		"cmd/internal/kdsd", "cmd/internal/manageapi",
 	),
 
 	"cmd/claviger/internal/clusterstatus": groupRule("cmd/claviger/internal/collateral"),
@@ -455,7 +460,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/cluster": groupRule(
 		"cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
-		"cmd/claviger/internal/snapshot", "cmd/internal/clearshare", "cmd/internal/kdsd",
+		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
 	"cmd/claviger/internal/admin": groupRule(

@@ -107,7 +107,7 @@ type genesisView struct {
 
 // readStatement reads the genesis statement from the file of --statement, or fetches it from the node of --node. With
 // --node, it also returns the client for that node, and sets f.statement to a description for error messages.
-func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw json.RawMessage, c *machineClient, err error) {
+func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw json.RawMessage, c *MachineClient, err error) {
 	if f.node == "" {
 		raw, err = s.ReadText(f.statement, maxStatementFile)
 		return raw, nil, err
@@ -120,7 +120,7 @@ func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw j
 	if err != nil {
 		return nil, c, err
 	}
-	err = c.callJSON(ctx, manageapi.StatementPath, nil, &raw)
+	err = c.CallJSON(ctx, manageapi.StatementPath, nil, &raw)
 	return raw, c, err
 }
 
@@ -152,7 +152,7 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	same, err := matchesClusterID(f.clusterID, id)
+	same, err := MatchesClusterID(f.clusterID, id)
 	if err != nil {
 		return err
 	}
@@ -190,20 +190,20 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 
 // deliverApprovals sends the approvals to firstNode, or writes them to a file if firstNode is nil. It records the
 // outcome in view.
-func (f *approveFlags) deliverApprovals(ctx context.Context, firstNode *machineClient, approvals []api.Approval, view *genesisView) (err error) {
+func (f *approveFlags) deliverApprovals(ctx context.Context, firstNode *MachineClient, approvals []api.Approval, view *genesisView) (err error) {
 	if firstNode != nil {
-		return firstNode.callJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode)
+		return firstNode.CallJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode)
 	}
-	out := responseFile{
-		document:    f.statement,
-		awaitedName: node.ApprovalsFile,
-		out:         f.out,
-		got:         len(view.Approved),
-		needed:      int(view.Threshold),
-		unit:        "approvals",
-		nextPerson:  "operator",
+	out := ResponseFile{
+		Document:    f.statement,
+		AwaitedName: node.ApprovalsFile,
+		Out:         f.out,
+		Got:         len(view.Approved),
+		Needed:      int(view.Threshold),
+		Unit:        "approvals",
+		NextPerson:  "operator",
 	}
-	view.Approvals, err = out.write(approvals)
+	view.Approvals, err = out.Write(approvals)
 	return err
 }
 
@@ -289,7 +289,7 @@ func (f *approveFlags) collectApprovals(
 	s *cli.Streams, st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time, view *genesisView,
 ) ([]api.Approval, error) {
 	for _, text := range m.NodePolicy {
-		if err := checkNewConstraint(text); err != nil {
+		if err := CheckNewConstraint(text); err != nil {
 			return nil, err
 		}
 	}
@@ -318,7 +318,7 @@ func (f *approveFlags) collectApprovals(
 	}
 
 	for _, name := range f.keys {
-		key, err := readKeyOfOperator(s, name, &m.Operators, "statement")
+		key, err := ReadKeyOfOperator(s, name, &m.Operators, "statement")
 		if err != nil {
 			return nil, err
 		}
@@ -425,4 +425,18 @@ func (v *genesisView) MarshalJSON() ([]byte, error) {
 		Needed uint64 `json:"signatures_needed"`
 		Out    string `json:"out,omitempty"`
 	}{(*released)(v), v.Threshold, v.Approvals})
+}
+
+// MatchesClusterID reports whether the value of --cluster-id equals id. An empty value matches every cluster. It does not
+// accept a prefix, because a host could bootstrap clusters until two ids share one, and then swap their files.
+func MatchesClusterID(clusterID string, id api.ID) (bool, error) {
+	if clusterID == "" {
+		return true, nil
+	}
+	want, err := api.ParseID(clusterID)
+	if err != nil {
+		hexDigits := 2 * len(id)
+		return false, cli.Usagef("--cluster-id %s: write all %d digits of the id that you have read, in lower case", clusterID, hexDigits)
+	}
+	return want == id, nil
 }

@@ -1,4 +1,5 @@
-// Package cluster implements 'claviger cluster', with which operators bootstrap, inspect, change and recover a cluster.
+// Package cluster implements 'claviger cluster', with which operators bootstrap, inspect and change a cluster.
+// Package recovery adds the commands that recover one, and package operate joins both.
 //
 // Several of its commands work on the cluster folder: the directory that 'cluster init' writes, and that the operators
 // share. They reach a node that does not serve yet through its setup endpoint, which listens on the node's API port.
@@ -39,6 +40,5 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterBindingsCommand(s),
 		clusterFirmwareCommand(s),
 		clusterAWSCommand(s),
-		clusterRecoverCommand(s),
 	)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -20,57 +21,57 @@ import (
 
 const setupKeyFile = clusterspec.SetupKeyFile
 
-// clusterFolder is an opened cluster folder, as 'cluster init' writes it, together with the flags of the command that uses
+// Folder is an opened cluster folder, as 'cluster init' writes it, together with the flags of the command that uses
 // it.
-type clusterFolder struct {
+type Folder struct {
 	setupFlags
-	constraints []string // the node policy in force; empty means the latest one that the folder records
-	takeOver    bool     // claim a node without data even if it has another setup key
-	confirmed   bool     // sign without asking the operator
-	keyFile     string   // file with the management key; empty means the folder's setup.key
+	Constraints []string // the node policy in force; empty means the latest one that the folder records
+	TakeOver    bool     // claim a node without data even if it has another setup key
+	Confirmed   bool     // sign without asking the operator
+	KeyFile     string   // file with the management key; empty means the folder's setup.key
 
-	streams   *cli.Streams
-	key       tls.Certificate   // the management key, as a TLS client certificate
-	spec      *clusterspec.Spec // nil if the folder has no cluster.yaml
-	nodes     []*folderNode
-	firstNode *folderNode // the node that bootstraps the cluster; nil if no configuration has a genesis section
+	Streams   *cli.Streams
+	Key       tls.Certificate   // the management key, as a TLS client certificate
+	Spec      *clusterspec.Spec // nil if the folder has no cluster.yaml
+	Nodes     []*FolderNode
+	firstNode *FolderNode // the node that bootstraps the cluster; nil if no configuration has a genesis section
 }
 
-// folderNode is a node of a clusterFolder: a client for its setup endpoint, and its subfolder on this machine.
-type folderNode struct {
-	*machineClient
-	folder    manageapi.Folder
-	rawConfig []byte // content of node.yaml
-	config    kdsd.SetupConfig
-	source    clusterspec.Node // where the configuration comes from
+// FolderNode is a node of a Folder: a client for its setup endpoint, and its subfolder on this machine.
+type FolderNode struct {
+	*MachineClient
+	Folder    manageapi.Folder
+	RawConfig []byte // content of node.yaml
+	Config    kdsd.SetupConfig
+	Source    clusterspec.Node // where the configuration comes from
 }
 
-// registerOrderFlags adds the flags of the commands that send orders. An order is a manageapi.Order: a request to a node's
+// RegisterOrderFlags adds the flags of the commands that send orders. An order is a manageapi.Order: a request to a node's
 // setup endpoint that configures the node, and tells it to wait, bootstrap, join or recover.
-func (t *clusterFolder) registerOrderFlags(cmd *cobra.Command) {
+func (t *Folder) RegisterOrderFlags(cmd *cobra.Command) {
 	t.register(cmd)
-	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil,
+	cmd.Flags().StringArrayVar(&t.Constraints, "constraint", nil,
 		"`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
 	t.registerKeyFlag(cmd)
-	cmd.Flags().BoolVar(&t.takeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
+	cmd.Flags().BoolVar(&t.TakeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
 }
 
-func (t *clusterFolder) registerKeyFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&t.keyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
+func (t *Folder) registerKeyFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&t.KeyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
 }
 
-// open reads the management key and the description of the nodes from dir. It writes nothing.
-func (t *clusterFolder) open(s *cli.Streams, dir string) error {
+// Open reads the management key and the description of the nodes from dir. It writes nothing.
+func (t *Folder) Open(s *cli.Streams, dir string) error {
 	if filepath.Base(dir) == clusterspec.File {
 		dir = filepath.Dir(dir)
 	}
-	t.streams = s
-	t.dir = dir
-	key, err := ReadOperator(s, cmp.Or(t.keyFile, filepath.Join(dir, setupKeyFile)))
+	t.Streams = s
+	t.Dir = dir
+	key, err := ReadOperator(s, cmp.Or(t.KeyFile, filepath.Join(dir, setupKeyFile)))
 	if err != nil {
 		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written, and your key with --management-key", err)
 	}
-	t.key, err = manageapi.Certificate(key)
+	t.Key, err = manageapi.Certificate(key)
 	if err != nil {
 		return err
 	}
@@ -83,74 +84,74 @@ func (t *clusterFolder) open(s *cli.Streams, dir string) error {
 	}
 
 	clusterspec.AnnounceCopies(s, copies)
-	if t.spec == nil {
+	if t.Spec == nil {
 		s.Notice(fmt.Sprintf("%s has no %s, so the nodes and their settings come from its %s files", dir, clusterspec.File, nodeFile))
 		return nil
 	}
-	for _, n := range t.nodes {
-		if n.source.Manual {
-			s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s", n.source.File(), clusterspec.File))
+	for _, n := range t.Nodes {
+		if n.Source.Manual {
+			s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s", n.Source.File(), clusterspec.File))
 		}
 	}
 	return nil
 }
 
 // readSpec reads cluster.yaml, if the folder has one.
-func (t *clusterFolder) readSpec() (err error) {
-	t.spec, err = clusterspec.Read(t.dir)
+func (t *Folder) readSpec() (err error) {
+	t.Spec, err = clusterspec.Read(t.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return clusterspec.CheckNotMisnamed(t.dir)
+		return clusterspec.CheckNotMisnamed(t.Dir)
 	}
 	if err != nil {
 		return err
 	}
-	if isFromSnapshot(t.dir) && !manageapi.Folder(t.dir).Has(manageapi.PublicKeyFile) {
-		t.spec.DropPublicListener()
+	if IsFromSnapshot(t.Dir) && !manageapi.Folder(t.Dir).Has(manageapi.PublicKeyFile) {
+		t.Spec.DropPublicListener()
 	}
 	return nil
 }
 
 // readNodes creates a client for each node. It returns the subfolders that it has ignored, because they are copies of a
 // node's folder.
-func (t *clusterFolder) readNodes() (copies []string, err error) {
-	described, copies, err := clusterspec.ReadNodes(t.dir, t.spec)
+func (t *Folder) readNodes() (copies []string, err error) {
+	described, copies, err := clusterspec.ReadNodes(t.Dir, t.Spec)
 	if err != nil {
 		return nil, err
 	}
 	if len(described) == 0 {
-		return nil, cli.Usagef("%s has no %s, and no folder with a %s", t.dir, clusterspec.File, nodeFile)
+		return nil, cli.Usagef("%s has no %s, and no folder with a %s", t.Dir, clusterspec.File, nodeFile)
 	}
-	t.nodes = nil
+	t.Nodes = nil
 	t.firstNode = nil
 	for _, source := range described {
-		n, err := t.parseNode(source.Folder, source.Config)
+		n, err := t.ParseNode(source.Folder, source.Config)
 		if err != nil {
 			return nil, cli.Usagef("%s: %w", source.File(), err)
 		}
-		n.source = source
-		t.nodes = append(t.nodes, n)
-		isInUse := source.Listed || source.Manual || t.spec == nil
-		if n.config.Genesis != nil && isInUse {
+		n.Source = source
+		t.Nodes = append(t.Nodes, n)
+		isInUse := source.Listed || source.Manual || t.Spec == nil
+		if n.Config.Genesis != nil && isInUse {
 			t.firstNode = n
 		}
 	}
 	return copies, nil
 }
 
-// writeNodes brings the generated node.yaml files up to date with cluster.yaml.
-func (t *clusterFolder) writeNodes() error {
-	if t.spec == nil {
+// WriteNodes brings the generated node.yaml files up to date with cluster.yaml.
+func (t *Folder) WriteNodes() error {
+	if t.Spec == nil {
 		return nil
 	}
 	var described []clusterspec.Node
-	for _, n := range t.nodes {
-		described = append(described, n.source)
+	for _, n := range t.Nodes {
+		described = append(described, n.Source)
 	}
-	return t.spec.WriteNodes(t.dir, described)
+	return t.Spec.WriteNodes(t.Dir, described)
 }
 
-// parseNode parses a node.yaml, whose paths are relative to folder, and creates the client for that node.
-func (t *clusterFolder) parseNode(folder manageapi.Folder, raw []byte) (*folderNode, error) {
+// ParseNode parses a node.yaml, whose paths are relative to folder, and creates the client for that node.
+func (t *Folder) ParseNode(folder manageapi.Folder, raw []byte) (*FolderNode, error) {
 	parsed, err := config.Parse[kdsd.SetupConfig](raw)
 	if err != nil {
 		return nil, err
@@ -158,19 +159,24 @@ func (t *clusterFolder) parseNode(folder manageapi.Folder, raw []byte) (*folderN
 	if err := parsed.Resolve(string(folder)); err != nil {
 		return nil, err
 	}
-	return &folderNode{
-		machineClient: newMachineClient(parsed.Advertise.API, t.key),
-		folder:        folder,
-		rawConfig:     raw,
-		config:        parsed,
+	return &FolderNode{
+		MachineClient: NewMachineClient(parsed.Advertise.API, t.Key),
+		Folder:        folder,
+		RawConfig:     raw,
+		Config:        parsed,
 	}, nil
 }
 
-func (t *clusterFolder) nodeInSlot(slot string) (*folderNode, error) {
-	if i := slices.IndexFunc(t.nodes, func(n *folderNode) bool { return n.config.Slot == slot }); i >= 0 {
-		return t.nodes[i], nil
+// NodeInSlot returns the node with this slot, or a usage error.
+func (t *Folder) NodeInSlot(slot string) (*FolderNode, error) {
+	if i := slices.IndexFunc(t.Nodes, func(n *FolderNode) bool { return n.Config.Slot == slot }); i >= 0 {
+		return t.Nodes[i], nil
 	}
-	return nil, cli.Usagef("%s has no node with the slot %q", t.dir, slot)
+	return nil, cli.Usagef("%s has no node with the slot %q", t.Dir, slot)
 }
 
-func (t *clusterFolder) clusterFile() string { return filepath.Join(t.dir, manageapi.ClusterFile) }
+// ClusterFile returns the path of the folder's cluster.json.
+func (t *Folder) ClusterFile() string { return filepath.Join(t.Dir, manageapi.ClusterFile) }
+
+// IsFromSnapshot reports whether the cluster folder dir was unpacked from a snapshot, instead of being the operators' own.
+func IsFromSnapshot(dir string) bool { return manageapi.Folder(dir).Has(snapshot.Marker) }

@@ -15,7 +15,7 @@ import (
 )
 
 func clusterCollectCommand(s *cli.Streams) *cobra.Command {
-	var t clusterFolder
+	var t Folder
 	cmd := &cobra.Command{
 		Use: "collect DIR SLOT", Short: "Copy recovery shares, wrapped root secrets and archives from a node",
 		Long: `Copies a node's encrypted recovery shares, wrapped root secrets and newest archives to DIR/SLOT/data. A node offers these
@@ -27,42 +27,42 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 		Example: "  claviger cluster collect production c",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := t.open(s, args[0]); err != nil {
+			if err := t.Open(s, args[0]); err != nil {
 				return err
 			}
-			n, err := t.nodeInSlot(args[1])
+			n, err := t.NodeInSlot(args[1])
 			if err != nil {
 				return err
 			}
-			if _, err := t.awaitRestart(cmd.Context(), n); err != nil {
+			if _, err := t.AwaitRestart(cmd.Context(), n); err != nil {
 				return err
 			}
-			t.sim = cmp.Or(connect.WorldFile(s, t.sim), n.config.Sim["world"])
+			t.Sim = cmp.Or(connect.WorldFile(s, t.Sim), n.Config.Sim["world"])
 			if err := t.verifyNodeWithPolicyRefresh(cmd.Context(), n); err != nil {
 				return err
 			}
-			list, err := t.collectFiles(cmd.Context(), n, t.archivesPerNode())
+			list, err := t.CollectFiles(cmd.Context(), n, t.archivesPerNode())
 			if err != nil {
 				return err
 			}
-			return t.printProgress(progress{State: "collected", Files: n.keyFilePaths(list), text: "The archives are next to these files."})
+			return t.PrintProgress(Progress{State: "collected", Files: n.KeyFilePaths(list), Text: "The archives are next to these files."})
 		},
 	}
-	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that the node must satisfy; default the node policy; may be repeated")
+	cmd.Flags().StringArrayVar(&t.Constraints, "constraint", nil, "`constraint` that the node must satisfy; default the node policy; may be repeated")
 	t.registerKeyFlag(cmd)
-	cmd.Flags().StringVar(&t.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
-	cmd.Flags().DurationVar(&t.timeout, "timeout", 10*time.Minute, "how long to wait for the node")
+	cmd.Flags().StringVar(&t.Sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
+	cmd.Flags().DurationVar(&t.Timeout, "timeout", 10*time.Minute, "how long to wait for the node")
 	return cmd
 }
 
-// awaitRestart waits until a node's setup endpoint answers. If the node is still serving, it asks the operator to
+// AwaitRestart waits until a node's setup endpoint answers. If the node is still serving, it asks the operator to
 // restart the machine, and keeps waiting.
-func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*manageapi.Status, error) {
-	status, err := n.awaitStatus(ctx, t.timeout, failIfServing, anyStatus)
-	if errors.Is(err, errServing) {
-		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop %[1]s%s', then restart its machine; this command waits",
-			n.config.Slot, t.sameCluster()))
-		return n.awaitStatus(ctx, t.timeout, waitForRestart, anyStatus)
+func (t *Folder) AwaitRestart(ctx context.Context, n *FolderNode) (*manageapi.Status, error) {
+	status, err := n.AwaitStatus(ctx, t.Timeout, FailIfServing, AnyStatus)
+	if errors.Is(err, ErrServing) {
+		t.Streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop %[1]s%s', then restart its machine; this command waits",
+			n.Config.Slot, t.SameCluster()))
+		return n.AwaitStatus(ctx, t.Timeout, waitForRestart, AnyStatus)
 	}
 	return status, err
 }

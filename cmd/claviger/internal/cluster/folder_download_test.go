@@ -26,9 +26,9 @@ func TestPaddedCopyIsNoSignOfDamage(t *testing.T) {
 	}
 
 	var warnings strings.Builder
-	folder := &clusterFolder{streams: &cli.Streams{Err: &warnings}}
+	folder := &Folder{Streams: &cli.Streams{Err: &warnings}}
 	listed := manageapi.Entry{Name: name, Size: segment.Length()}
-	if err := folder.downloadMissing(t.Context(), &folderNode{folder: manageapi.Folder(dir)}, listed); err != nil {
+	if err := folder.downloadMissing(t.Context(), &FolderNode{Folder: manageapi.Folder(dir)}, listed); err != nil {
 		t.Fatal(err)
 	}
 	if warnings.Len() > 0 {

@@ -19,25 +19,25 @@ import (
 // This file verifies the nodes of a cluster folder, and sends them orders: requests to their setup endpoints that
 // configure them.
 
-// nodePolicy returns the constraints of --constraint, or else the latest node policy that the folder records.
-func (t *clusterFolder) nodePolicy() ([]string, error) {
-	file, err := clusterfile.Read(t.clusterFile())
+// NodePolicy returns the constraints of --constraint, or else the latest node policy that the folder records.
+func (t *Folder) NodePolicy() ([]string, error) {
+	file, err := clusterfile.Read(t.ClusterFile())
 	hasClusterFile := err == nil
-	if len(t.constraints) > 0 || (!hasClusterFile && t.firstNode == nil) {
-		return nodeConstraints("--constraint", t.constraints)
+	if len(t.Constraints) > 0 || (!hasClusterFile && t.firstNode == nil) {
+		return NodeConstraints("--constraint", t.Constraints)
 	}
 	if !hasClusterFile {
-		return nodeConstraints("genesis.node_policy", t.firstNode.config.Genesis.NodePolicy)
+		return NodeConstraints("genesis.node_policy", t.firstNode.Config.Genesis.NodePolicy)
 	}
 
-	saved, _, err := clusterspec.ReadPolicy(filepath.Join(t.dir, clusterspec.PolicyFile), file.Manifest)
+	saved, _, err := clusterspec.ReadPolicy(filepath.Join(t.Dir, clusterspec.PolicyFile), file.Manifest)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return saved.Constraints, err
 	}
 
 	// No policy has been saved yet, so the folder knows only the policy of the genesis.
 	if t.firstNode != nil {
-		return nodeConstraints("genesis.node_policy", t.firstNode.config.Genesis.NodePolicy)
+		return NodeConstraints("genesis.node_policy", t.firstNode.Config.Genesis.NodePolicy)
 	}
 	m, err := file.ManifestOf()
 	if err != nil {
@@ -46,64 +46,64 @@ func (t *clusterFolder) nodePolicy() ([]string, error) {
 	return m.NodePolicy, nil
 }
 
-// verifyNode attests a node against the node policy. The node must also agree with its node.yaml about whether it is
+// VerifyNode attests a node against the node policy. The node must also agree with its node.yaml about whether it is
 // simulated, so that it cannot turn a real cluster into a simulated one merely by claiming so.
-func (t *clusterFolder) verifyNode(ctx context.Context, n *folderNode) error {
-	lines, err := t.nodePolicy()
+func (t *Folder) VerifyNode(ctx context.Context, n *FolderNode) error {
+	lines, err := t.NodePolicy()
 	if err != nil {
 		return err
 	}
 	if len(lines) == 0 {
-		return cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.dir)
+		return cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.Dir)
 	}
 
-	view, err := t.attestMachine(ctx, t.streams, n.machineClient, withoutKernelHashes, lines)
+	view, err := t.AttestMachine(ctx, t.Streams, n.MachineClient, WithoutKernelHashes, lines)
 	if errors.Is(err, node.ErrNodePolicy) {
 		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
 	}
 	if err != nil {
 		return err
 	}
-	configuredAsSimulated := n.config.Sim != nil
+	configuredAsSimulated := n.Config.Sim != nil
 	if view.Simulated != configuredAsSimulated {
-		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.address, nodeFile)
+		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.Address, nodeFile)
 	}
 	return nil
 }
 
-// verifyNodeWithPolicyRefresh is like verifyNode. If the node does not satisfy the folder's node policy, it fetches the
+// verifyNodeWithPolicyRefresh is like VerifyNode. If the node does not satisfy the folder's node policy, it fetches the
 // current policy from the cluster and tries again, because the folder may have missed the last update.
-func (t *clusterFolder) verifyNodeWithPolicyRefresh(ctx context.Context, n *folderNode) error {
-	refusal := t.verifyNode(ctx, n)
+func (t *Folder) verifyNodeWithPolicyRefresh(ctx context.Context, n *FolderNode) error {
+	refusal := t.VerifyNode(ctx, n)
 	if !errors.Is(refusal, node.ErrNodePolicy) {
 		return refusal
 	}
 	if _, err := t.savePolicy(ctx); err != nil {
 		return refusal
 	}
-	return t.verifyNode(ctx, n)
+	return t.VerifyNode(ctx, n)
 }
 
-// sendOrder verifies a node, and tells it which state to enter: to wait, bootstrap, join or recover. An order to wait
+// SendOrder verifies a node, and tells it which state to enter: to wait, bootstrap, join or recover. An order to wait
 // carries no files. Any other order carries the node's files, with extraConfig appended to its configuration.
-func (t *clusterFolder) sendOrder(ctx context.Context, n *folderNode, start manageapi.State, extraConfig []byte) (err error) {
-	if err := t.verifyNode(ctx, n); err != nil {
+func (t *Folder) SendOrder(ctx context.Context, n *FolderNode, start manageapi.State, extraConfig []byte) (err error) {
+	if err := t.VerifyNode(ctx, n); err != nil {
 		return err
 	}
-	order := manageapi.Order{Start: start, TakeOver: t.takeOver}
+	order := manageapi.Order{Start: start, TakeOver: t.TakeOver}
 	if start == manageapi.Waiting {
-		return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+		return n.CallJSON(ctx, manageapi.OrderPath, order, new(bool))
 	}
 
-	order.Config = slices.Concat(n.rawConfig, extraConfig)
+	order.Config = slices.Concat(n.RawConfig, extraConfig)
 	if start != manageapi.Founding { // Founding means the bootstrap, before which there is no cluster file
-		order.Cluster, err = t.streams.ReadFile(t.clusterFile(), manageapi.MaxMessage)
+		order.Cluster, err = t.Streams.ReadFile(t.ClusterFile(), manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}
 	}
-	if n.config.JoinKey != "" {
-		order.JoinKey, err = readJoinKey(n.config.JoinKey)
+	if n.Config.JoinKey != "" {
+		order.JoinKey, err = ReadJoinKey(n.Config.JoinKey)
 		if err != nil {
 			return err
 		}
@@ -111,12 +111,12 @@ func (t *clusterFolder) sendOrder(ctx context.Context, n *folderNode, start mana
 	if err := t.sendAttachments(ctx, n); err != nil {
 		return err
 	}
-	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+	return n.CallJSON(ctx, manageapi.OrderPath, order, new(bool))
 }
 
-// readJoinKey reads a join key file. It returns nil if the file is missing, because a git clone of the cluster folder has
+// ReadJoinKey reads a join key file. It returns nil if the file is missing, because a git clone of the cluster folder has
 // no secrets. A node that receives no join key keeps its current one.
-func readJoinKey(name string) ([]byte, error) {
+func ReadJoinKey(name string) ([]byte, error) {
 	key, err := durable.Read(name, manageapi.MaxMessage)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -125,8 +125,8 @@ func readJoinKey(name string) ([]byte, error) {
 }
 
 // sendAttachments uploads the certificates and the collateral that the configuration of a verified node refers to.
-func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) error {
-	stage, err := clusterspec.Attachments(t.streams, t.dir, n.config.Slot, n.rawConfig)
+func (t *Folder) sendAttachments(ctx context.Context, n *FolderNode) error {
+	stage, err := clusterspec.Attachments(t.Streams, t.Dir, n.Config.Slot, n.RawConfig)
 	if err != nil {
 		return err
 	}
@@ -136,17 +136,17 @@ func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) erro
 	}
 
 	// Claim the node first, so that its management API accepts our key.
-	claim := manageapi.Order{Start: manageapi.Waiting, TakeOver: t.takeOver}
-	if err := n.callJSON(ctx, manageapi.OrderPath, claim, new(bool)); err != nil {
+	claim := manageapi.Order{Start: manageapi.Waiting, TakeOver: t.TakeOver}
+	if err := n.CallJSON(ctx, manageapi.OrderPath, claim, new(bool)); err != nil {
 		return err
 	}
-	return t.managementOf(n).Stage(ctx, stage)
+	return t.ManagementOf(n).Stage(ctx, stage)
 }
 
-// managementOf returns a client for the management API of an attested node. Both ports use the same TLS key, so the attestation
+// ManagementOf returns a client for the management API of an attested node. Both ports use the same TLS key, so the attestation
 // of the setup endpoint also covers that API.
-func (t *clusterFolder) managementOf(n *folderNode) Remote {
-	management := newManagementClient(n.address, t.key)
+func (t *Folder) ManagementOf(n *FolderNode) Remote {
+	management := newManagementClient(n.Address, t.Key)
 	management.c.pinned.Store(n.pinned.Load())
 	return management
 }

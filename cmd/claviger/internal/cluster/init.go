@@ -169,7 +169,7 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 	if f.moves > 0 {
 		var public string
 		public, plan.joinKey = NewKey()
-		moves, err := parseAllowance("the join key", public, "--moves", f.moves)
+		moves, err := ParseAllowance("the join key", public, "--moves", f.moves)
 		if err != nil {
 			return nil, err
 		}
@@ -198,7 +198,7 @@ func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, plan *b
 	if len(f.here) == 0 && len(f.constraints) == 0 && !f.fromNodes {
 		return cli.Usagef("--here is missing; run 'claviger here >here.txt' on a machine with the nodes' image, or give --from-nodes or --constraint")
 	}
-	plan.NodePolicy, err = nodeConstraints("--constraint", f.constraints)
+	plan.NodePolicy, err = NodeConstraints("--constraint", f.constraints)
 	if err != nil {
 		return err
 	}
@@ -210,7 +210,7 @@ func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, plan *b
 	slices.Sort(plan.NodePolicy)
 	plan.NodePolicy = slices.Compact(plan.NodePolicy)
 	for _, line := range plan.NodePolicy {
-		if err := checkNewConstraint(line); err != nil {
+		if err := CheckNewConstraint(line); err != nil {
 			return err
 		}
 	}
@@ -263,7 +263,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, p
 				"%s: a cluster cannot have both simulated and real machines; use only one kind, and pass --sim only with simulated ones", name)
 		}
 
-		lines, err := nodeConstraints(name, []string{m.Constraint})
+		lines, err := NodeConstraints(name, []string{m.Constraint})
 		if err != nil {
 			return false, err
 		}
@@ -345,7 +345,7 @@ func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 	}
 	secrets := remedy.Path(filepath.Join(plan.Dir, setupKeyFile))
 	joinKey := filepath.Join(plan.Dir, plan.Nodes[0].Slot, manageapi.JoinKeyFile)
-	if isRegularFile(joinKey) {
+	if IsRegularFile(joinKey) {
 		secrets += " and " + remedy.Path(joinKey)
 	}
 	fmt.Fprintf(w, "\nGive each operator a copy of %s, which git ignores. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -12,14 +13,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxOutputFile bounds the saved output of a command, in bytes. It is large because the output of 'claviger here' contains
+// MaxOutputFile bounds the saved output of a command, in bytes. It is large because the output of 'claviger here' contains
 // evidence.
-const maxOutputFile = 1 << 20
+const MaxOutputFile = 1 << 20
 
 // readOutput reads the saved output of a command, which may be JSON or text. It decodes JSON into v, and then returns nil
 // rows. For text, it returns the values of the rows with the given names. Each of these rows may occur only once.
 func readOutput(s *cli.Streams, file string, v any, names ...string) (rows map[string]string, err error) {
-	raw, err := s.ReadText(file, maxOutputFile)
+	raw, err := s.ReadText(file, MaxOutputFile)
 	if err != nil {
 		return nil, err
 	}
@@ -86,8 +87,8 @@ func queryMachine(ctx context.Context, s *cli.Streams, address, sim, dir string)
 	if err != nil {
 		return machine{}, err
 	}
-	flags := setupFlags{sim: sim, timeout: defaultNodeTimeout, dir: dir}
-	view, err := flags.attestMachine(ctx, s, c, withoutKernelHashes, nil)
+	flags := setupFlags{Sim: sim, Timeout: defaultNodeTimeout, Dir: dir}
+	view, err := flags.AttestMachine(ctx, s, c, WithoutKernelHashes, nil)
 	if err != nil {
 		return machine{}, err
 	}
@@ -123,4 +124,10 @@ func readPublicKeys(s *cli.Streams, file string) (key api.ID, recipient string, 
 		return key, "", &cli.UsageError{Err: fmt.Errorf("%s: %w", file, err)}
 	}
 	return key, o.Recipient, nil
+}
+
+// IsRegularFile reports whether name is a regular file, or a link to one.
+func IsRegularFile(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.Mode().IsRegular()
 }

@@ -20,7 +20,7 @@ const (
 	apiAbove        = clusterspec.APIAbove   // offset of a node's API port from its peer port
 	adminAbove      = clusterspec.AdminAbove // offset of its admin port
 
-	withoutGenesis = false // for Spec.NodeConfig: the node does not bootstrap the cluster
+	WithoutGenesis = false // for Spec.NodeConfig: the node does not bootstrap the cluster
 )
 
 // newNode is a node of a cluster that has not been bootstrapped yet.
@@ -37,7 +37,7 @@ func parseNodes(addresses []string) (nodes []newNode, err error) {
 	}
 	taken := map[string]bool{}
 	for i, address := range addresses {
-		host, port, err := parseNodeAddress(address)
+		host, port, err := ParseNodeAddress(address)
 		if err != nil {
 			return nil, err
 		}
@@ -53,7 +53,8 @@ func parseNodes(addresses []string) (nodes []newNode, err error) {
 	return nodes, nil
 }
 
-func parseNodeAddress(address string) (host string, port int, err error) {
+// ParseNodeAddress parses the API address of a node.
+func ParseNodeAddress(address string) (host string, port int, err error) {
 	host, port = clusterspec.SplitAddress(address, defaultPeerPort)
 	if host == "" {
 		return "", 0, cli.Usagef("--node %q is not an address that other nodes can reach; write HOST or HOST:PORT, with a port up to %d",

@@ -14,7 +14,6 @@ func TestNamesInJSONAgree(t *testing.T) {
 	}{
 		"cluster approve": {&genesisView{Threshold: 2, Approvals: "a.json"}, map[string]any{"threshold": 2.0, "signatures_needed": 2.0, "approvals": "a.json", "out": "a.json"}},
 		"cluster join":    {&adminChange{Threshold: 2, File: "a.json", Signed: []string{"k"}}, map[string]any{"threshold": 2.0, "signatures_needed": 2.0, "file": "a.json", "out": "a.json", "signed": []any{"k"}, "approved": []any{"k"}}},
-		"cluster recover": {&statementView{Needed: 2, Out: "a.json", Approved: []string{"k"}}, map[string]any{"signatures_needed": 2.0, "out": "a.json", "approved": []any{"k"}}},
 		"cluster policy":  {policyView{Version: 3, Constraints: []string{"c"}}, map[string]any{"version": 3.0, "node_policy_version": 3.0, "constraints": []any{"c"}, "node_policy": []any{"c"}}},
 	} {
 		raw, err := json.Marshal(c.v)

@@ -26,21 +26,21 @@ const (
 	messageTimeout   = time.Minute // for one request, in addition to the transfer time at minTransferRate
 	minTransferRate  = 100 << 10   // bytes per second
 
-	pollInterval = 200 * time.Millisecond // between two status requests of awaitStatus
+	pollInterval = 200 * time.Millisecond // between two status requests of AwaitStatus
 
 	maxProblemBytes = 16 << 10 // of an error response
 	statusLogLines  = 6        // how much of a node's log an error message shows
 )
 
 var (
-	errServing  = errors.New("its setup endpoint is closed, because the node is serving")
+	ErrServing  = errors.New("its setup endpoint is closed, because the node is serving")
 	errNoAnswer = errors.New("nothing answers on this port")
 )
 
-// machineClient is an HTTP client for the setup endpoint or the management API of one machine. Until attestMachine has
+// MachineClient is an HTTP client for the setup endpoint or the management API of one machine. Until AttestMachine has
 // pinned the server, a response is authentic only if it carries its own signatures.
-type machineClient struct {
-	address string
+type MachineClient struct {
+	Address string
 	client  *http.Client
 	limiter *rate.Limiter            // stays below the server's rate limit, to leave capacity for other commands from this address
 	pinned  atomic.Pointer[[64]byte] // report data that binds the attested process to its TLS key; nil before the attestation
@@ -49,10 +49,10 @@ type machineClient struct {
 	sawCertificate atomic.Bool // a server has presented a certificate in a TLS handshake
 }
 
-// newMachineClient returns a client that authenticates with the setup key, if one is given.
-func newMachineClient(address string, setupKey ...tls.Certificate) *machineClient {
-	c := &machineClient{
-		address:     address,
+// NewMachineClient returns a client that authenticates with the setup key, if one is given.
+func NewMachineClient(address string, setupKey ...tls.Certificate) *MachineClient {
+	c := &MachineClient{
+		Address:     address,
 		dialTimeout: setupDialTimeout,
 		limiter:     rate.NewLimiter(manageapi.Rate*4/5, manageapi.Burst/2),
 	}
@@ -85,7 +85,7 @@ func newMachineClient(address string, setupKey ...tls.Certificate) *machineClien
 }
 
 // dial resolves the host name before it connects, so that a slow resolver does not use up dialTimeout.
-func (c *machineClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+func (c *MachineClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	host, port, _ := net.SplitHostPort(address)
 	ips, err := net.DefaultResolver.LookupHost(ctx, host) // if this fails, ips is empty, and err is returned below
 	dialer := &net.Dialer{Timeout: c.dialTimeout}
@@ -99,27 +99,27 @@ func (c *machineClient) dial(ctx context.Context, network, address string) (conn
 }
 
 // newSetupClient returns a client for a node's setup endpoint. The address has the format of 'cluster init --node'.
-func newSetupClient(address string) (*machineClient, error) {
-	host, peerPort, err := parseNodeAddress(address)
-	return newMachineClient(hostPort(host, peerPort+apiAbove)), err // the setup endpoint uses the API port
+func newSetupClient(address string) (*MachineClient, error) {
+	host, peerPort, err := ParseNodeAddress(address)
+	return NewMachineClient(hostPort(host, peerPort+apiAbove)), err // the setup endpoint uses the API port
 }
 
 // roundTrip sends a request, and calls the read function with a successful response. The timeout grows with size, which is
 // the length of the request body if there is one, and otherwise the expected length of the response.
-func (c *machineClient) roundTrip(ctx context.Context, method, path string, body io.Reader, size int64, read func(*http.Response) error) error {
+func (c *MachineClient) roundTrip(ctx context.Context, method, path string, body io.Reader, size int64, read func(*http.Response) error) error {
 	return c.roundTripWithHeader(ctx, method, path, http.Header{}, body, size, read)
 }
 
 // roundTripWithHeader is like roundTrip, with request headers.
-func (c *machineClient) roundTripWithHeader(
+func (c *MachineClient) roundTripWithHeader(
 	ctx context.Context, method, path string, header http.Header, body io.Reader, size int64, read func(*http.Response) error,
 ) error {
 	if err := c.limiter.Wait(ctx); err != nil {
-		return fmt.Errorf("%s: %w: %w", c.address, errNoAnswer, err)
+		return fmt.Errorf("%s: %w: %w", c.Address, errNoAnswer, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, httpserver.Pace{Grace: messageTimeout, Rate: minTransferRate}.Time(size))
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, method, "https://"+c.address+path, body)
+	request, err := http.NewRequestWithContext(ctx, method, "https://"+c.Address+path, body)
 	if err != nil {
 		return err
 	}
@@ -135,29 +135,29 @@ func (c *machineClient) roundTripWithHeader(
 	// Once a node serves, its API takes over the port. The API does not accept the ALPN protocol "http/1.1", so it ends
 	// the handshake with a TLS alert.
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		return fmt.Errorf("%s: %w", c.address, errServing)
+		return fmt.Errorf("%s: %w", c.Address, ErrServing)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w: %s", c.address, errNoAnswer, cli.OneLine(errors.Unwrap(err).Error()))
+		return fmt.Errorf("%s: %w: %s", c.Address, errNoAnswer, cli.OneLine(errors.Unwrap(err).Error()))
 	}
 	defer response.Body.Close()
 
 	if response.StatusCode != http.StatusOK && response.StatusCode != http.StatusPartialContent {
 		var problem httpserver.Problem
 		_ = json.NewDecoder(io.LimitReader(response.Body, maxProblemBytes)).Decode(&problem) // the status code is reported even without details
-		return fmt.Errorf("%s %w (%d): %s", c.address, ErrRefused, response.StatusCode, quoteUntrusted(problem.Detail))
+		return fmt.Errorf("%s %w (%d): %s", c.Address, ErrRefused, response.StatusCode, QuoteUntrusted(problem.Detail))
 	}
 	if err := read(response); err != nil {
-		return fmt.Errorf("%s%s: %w", c.address, path, err)
+		return fmt.Errorf("%s%s: %w", c.Address, path, err)
 	}
 	return nil
 }
 
-// quoteUntrusted quotes, escapes and truncates text from a node, because an attacker may have chosen it.
-func quoteUntrusted(text string) string { return fmt.Sprintf("%+.1000q", text) }
+// QuoteUntrusted quotes, escapes and truncates text from a node, because an attacker may have chosen it.
+func QuoteUntrusted(text string) string { return fmt.Sprintf("%+.1000q", text) }
 
-// callJSON posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into result.
-func (c *machineClient) callJSON(ctx context.Context, path string, message, result any) error {
+// CallJSON posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into result.
+func (c *MachineClient) CallJSON(ctx context.Context, path string, message, result any) error {
 	read := func(r *http.Response) error { return decodeResponse(r, result) }
 	if message == nil {
 		return c.roundTrip(ctx, http.MethodGet, path, nil, 0, read)
@@ -171,26 +171,26 @@ func (c *machineClient) callJSON(ctx context.Context, path string, message, resu
 
 func decodeResponse(r *http.Response, v any) error {
 	if err := json.NewDecoder(io.LimitReader(r.Body, manageapi.MaxMessage)).Decode(v); err != nil {
-		return fmt.Errorf("the response is truncated, too large or malformed: %s", quoteUntrusted(err.Error()))
+		return fmt.Errorf("the response is truncated, too large or malformed: %s", QuoteUntrusted(err.Error()))
 	}
 	return nil
 }
 
-// putFile uploads a file to the node.
-func (c *machineClient) putFile(ctx context.Context, name string, content io.Reader, size int64) error {
+// PutFile uploads a file to the node.
+func (c *MachineClient) PutFile(ctx context.Context, name string, content io.Reader, size int64) error {
 	// An unread response would close the connection, and each new connection counts against the server's rate limit.
 	drain := func(r *http.Response) error { return decodeResponse(r, new(bool)) }
 	return c.roundTrip(ctx, http.MethodPut, manageapi.FilesPath+name, content, size, drain)
 }
 
-// Values for the expectRestart argument of awaitStatus, which decides what happens while the node is serving.
+// Values for the expectRestart argument of AwaitStatus, which decides what happens while the node is serving.
 const (
-	failIfServing  = false // return errServing at once
+	FailIfServing  = false // return ErrServing at once
 	waitForRestart = true  // keep polling
 )
 
-// awaitStatus polls the node's setup endpoint until it reports a status for which isWanted returns true.
-func (c *machineClient) awaitStatus(
+// AwaitStatus polls the node's setup endpoint until it reports a status for which isWanted returns true.
+func (c *MachineClient) AwaitStatus(
 	ctx context.Context, timeout time.Duration, expectRestart bool, isWanted func(*manageapi.Status) bool,
 ) (*manageapi.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -198,13 +198,13 @@ func (c *machineClient) awaitStatus(
 	var reason error // why the wait has not ended yet
 	for {
 		var s manageapi.Status
-		err := c.callJSON(ctx, manageapi.StatusPath, nil, &s)
+		err := c.CallJSON(ctx, manageapi.StatusPath, nil, &s)
 		switch {
 		case err == nil && isWanted(&s):
 			return &s, nil
 		case err == nil:
-			reason = c.statusError(&s)
-		case errors.Is(err, errServing) && !expectRestart:
+			reason = c.StatusError(&s)
+		case errors.Is(err, ErrServing) && !expectRestart:
 			return nil, err
 		// Keep the latest error, unless the timeout has cut this request short: then an earlier reason says more.
 		case reason == nil || ctx.Err() == nil:
@@ -224,23 +224,23 @@ func (c *machineClient) awaitStatus(
 	}
 }
 
-// anyStatus makes awaitStatus return as soon as the node answers.
-func anyStatus(*manageapi.Status) bool { return true }
+// AnyStatus makes AwaitStatus return as soon as the node answers.
+func AnyStatus(*manageapi.Status) bool { return true }
 
-// needsOperators reports whether a node cannot continue until the operators act. It may need a file from them, wait for
+// NeedsOperators reports whether a node cannot continue until the operators act. It may need a file from them, wait for
 // an order, or hold the keys of a new cluster or epoch until they have collected its files.
-func needsOperators(s *manageapi.Status) bool {
+func NeedsOperators(s *manageapi.Status) bool {
 	return s.Awaits != "" || s.State == manageapi.Waiting || s.State == manageapi.Holding
 }
 
-// statusError describes an unexpected status. It includes the problem that the node reports, or else the end of its log.
-func (c *machineClient) statusError(s *manageapi.Status) error {
-	text := fmt.Sprintf("%s is %s", c.address, quoteUntrusted(string(s.State)))
+// StatusError describes an unexpected status. It includes the problem that the node reports, or else the end of its log.
+func (c *MachineClient) StatusError(s *manageapi.Status) error {
+	text := fmt.Sprintf("%s is %s", c.Address, QuoteUntrusted(string(s.State)))
 	if s.Problem != "" {
-		return errors.New(text + ", and reports: " + quoteUntrusted(s.Problem))
+		return errors.New(text + ", and reports: " + QuoteUntrusted(s.Problem))
 	}
 	for _, line := range s.Log[max(0, len(s.Log)-statusLogLines):] {
-		text += "\n  its log: " + quoteUntrusted(line)
+		text += "\n  its log: " + QuoteUntrusted(line)
 	}
 	return errors.New(text)
 }

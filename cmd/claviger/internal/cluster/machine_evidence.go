@@ -24,16 +24,16 @@ import (
 
 // setupFlags are common to the commands that contact the setup endpoints of nodes.
 type setupFlags struct {
-	sim     string
-	timeout time.Duration
-	dir     string // the cluster folder, which may contain collateral
+	Sim     string
+	Timeout time.Duration
+	Dir     string // the cluster folder, which may contain collateral
 }
 
 const defaultNodeTimeout = 2 * time.Minute
 
 func (f *setupFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
-	cmd.Flags().DurationVar(&f.timeout, "timeout", defaultNodeTimeout, "how long to wait for a node")
+	cmd.Flags().StringVar(&f.Sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
+	cmd.Flags().DurationVar(&f.Timeout, "timeout", defaultNodeTimeout, "how long to wait for a node")
 }
 
 // nodeView is the result of attesting a machine, and the output of 'cluster node'.
@@ -65,7 +65,7 @@ ADDRESS as for 'claviger cluster init --node'.`,
 			if err != nil {
 				return err
 			}
-			view, err := f.attestMachine(cmd.Context(), s, c, kernelHashes, nil)
+			view, err := f.AttestMachine(cmd.Context(), s, c, kernelHashes, nil)
 			if view == nil { // there is nothing to print; refused evidence comes with a view
 				return err
 			}
@@ -78,14 +78,14 @@ ADDRESS as for 'claviger cluster init --node'.`,
 	return cmd
 }
 
-// withoutKernelHashes is the usual kernelHashes argument of attestMachine. That argument changes only the constraint in the
+// WithoutKernelHashes is the usual kernelHashes argument of AttestMachine. That argument changes only the constraint in the
 // result, and not the verification; see --kernel-hashes.
-const withoutKernelHashes = false
+const WithoutKernelHashes = false
 
-// attestMachine verifies a machine's evidence, and checks it against nodePolicy unless that is nil. On success it pins c
+// AttestMachine verifies a machine's evidence, and checks it against NodePolicy unless that is nil. On success it pins c
 // to the attested process. If the evidence is refused, it returns both a view and an error.
-func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machineClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
-	status, err := c.awaitStatus(ctx, f.timeout, failIfServing, anyStatus)
+func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *MachineClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
+	status, err := c.AwaitStatus(ctx, f.Timeout, FailIfServing, AnyStatus)
 	if err != nil {
 		return nil, err
 	}
@@ -93,9 +93,9 @@ func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machi
 	if err != nil {
 		return nil, err
 	}
-	verifier, now, err := f.newVerifier(s, ev.Simulated)
+	verifier, now, err := f.NewVerifier(s, ev.Simulated)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", c.address, err)
+		return nil, fmt.Errorf("%s: %w", c.Address, err)
 	}
 
 	view := &nodeView{Simulated: ev.Simulated, Status: status, quote: ev.Quote}
@@ -120,7 +120,7 @@ func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machi
 		view.Evidence = judge.Decide(ev.Quote, collateral, now)
 	}
 	if !view.Evidence.OK {
-		return view, fmt.Errorf("%s: its evidence is refused: %w", c.address, view.Evidence.Err)
+		return view, fmt.Errorf("%s: its evidence is refused: %w", c.Address, view.Evidence.Err)
 	}
 
 	// Open connections were not checked against the pin, so they must not be reused.
@@ -136,7 +136,7 @@ func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machi
 
 // getEvidence downloads the machine's evidence. It also returns the report data that the quote must contain in order to
 // be bound to the server's TLS key.
-func (c *machineClient) getEvidence(ctx context.Context) (ev manageapi.Evidence, binding [64]byte, err error) {
+func (c *MachineClient) getEvidence(ctx context.Context) (ev manageapi.Evidence, binding [64]byte, err error) {
 	err = c.roundTrip(ctx, http.MethodGet, manageapi.EvidencePath, nil, 0, func(r *http.Response) error {
 		binding = manageapi.ReportData(r.TLS.PeerCertificates[0])
 		return decodeResponse(r, &ev)
@@ -152,7 +152,7 @@ func (f *setupFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v
 		return collateral, nil
 	}
 	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{
-		Path:     filepath.Join(f.dir, manageapi.CollateralDir),
+		Path:     filepath.Join(f.Dir, manageapi.CollateralDir),
 		Verifier: v,
 		Clock:    func() time.Time { return now },
 	})
@@ -162,14 +162,14 @@ func (f *setupFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v
 	return own.Collateral(ctx, ev.Quote)
 }
 
-// newVerifier returns a verifier and the time at which to verify. It accepts a simulated machine only if the user has
+// NewVerifier returns a verifier and the time at which to verify. It accepts a simulated machine only if the user has
 // named a simulated world. The root of trust and the time then come from that world.
-func (f *setupFlags) newVerifier(s *cli.Streams, simulated bool) (v *attest.Verifier, now time.Time, err error) {
+func (f *setupFlags) NewVerifier(s *cli.Streams, simulated bool) (v *attest.Verifier, now time.Time, err error) {
 	if !simulated {
 		v, err = attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
 		return v, time.Now(), err
 	}
-	world, err := (&connect.Flags{Streams: s, Sim: f.sim}).World()
+	world, err := (&connect.Flags{Streams: s, Sim: f.Sim}).World()
 	if err != nil {
 		return nil, now, err
 	}
@@ -219,5 +219,5 @@ func (v *nodeView) write(w io.Writer) {
 	} else if v.Constraint != "" {
 		table.Add("constraint", "%s", v.Constraint)
 	}
-	table.Add("node reports", "%s; has a setup key: %t", quoteUntrusted(string(v.Status.State)), v.Status.Claimed)
+	table.Add("node reports", "%s; has a setup key: %t", QuoteUntrusted(string(v.Status.State)), v.Status.Claimed)
 }

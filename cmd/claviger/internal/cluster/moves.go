@@ -50,7 +50,7 @@ Each statement replaces the previous key and count. --withdraw, a change of oper
 			}
 			var allowance api.MovesAllowance // the zero value withdraws the join key
 			if setsKey {
-				allowance, err = parseAllowance("--by", f.by, "--allow", f.allow)
+				allowance, err = ParseAllowance("--by", f.by, "--allow", f.allow)
 				if err != nil {
 					return err
 				}
@@ -69,8 +69,8 @@ Each statement replaces the previous key and count. --withdraw, a change of oper
 	return cmd
 }
 
-// parseAllowance parses a public join key and the number of moves that it allows. The flag names are for error messages.
-func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllowance, error) {
+// ParseAllowance parses a public join key and the number of moves that it allows. The flag names are for error messages.
+func ParseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllowance, error) {
 	id, err := api.ParseID(strings.ToLower(strings.TrimSpace(key)))
 	if err != nil || id.IsZero() {
 		return api.MovesAllowance{}, cli.Usagef("%s: use the public key as 'claviger cluster operator-key' prints it, 64 hex digits", keyFlag)
@@ -81,7 +81,8 @@ func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllo
 	return api.MovesAllowance{Key: id, Allow: allow}, nil
 }
 
-var errOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts can read a join key, so make a new one with 'claviger cluster operator-key'")
+// ErrOperatorAsJoinKey refuses an operator's key as the join key.
+var ErrOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts can read a join key, so make a new one with 'claviger cluster operator-key'")
 
 // describeMovesChange checks a new allowance against the cluster's state, and describes its effect.
 func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (summary []string, err error) {
@@ -90,7 +91,7 @@ func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (
 	case err != nil:
 		return nil, err
 	case !a.Key.IsZero() && mandate.Operators.Has(a.Key[:]):
-		return nil, errOperatorAsJoinKey
+		return nil, ErrOperatorAsJoinKey
 	case a.Key.IsZero() && c.Moves.Key.IsZero():
 		return nil, cli.Usagef("--withdraw: the cluster has no join key")
 	case a.Key.IsZero():

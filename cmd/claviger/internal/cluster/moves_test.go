@@ -6,8 +6,6 @@ import (
 
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/processtest"
-	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/node"
 )
 
 // 'cluster moves' grants and withdraws a join key, which lets nodes be rescheduled to other machines without a ticket.
@@ -69,36 +67,4 @@ func TestOperatorsSignARolloutOnce(t *testing.T) {
 	}
 	out, _ = g.runCluster(0, "policy", "--remove", image.Constraint())
 	g.wantContains(out, "is cancelled")
-}
-
-// If the cluster has a join key, a recovery requires a flag that keeps or drops it. Invalid flags are refused.
-func TestTermsOfARecovery(t *testing.T) {
-	t.Parallel()
-	key, platform := api.ID{7}, api.ID{8}
-	st := &api.RecoveryStatement{ClusterID: api.ID{1}, Epoch: 2, Enclave: api.ID{2}}
-	operators := &api.Operators{Keys: [][]byte{platform[:]}}
-	source := &node.ArchiveReport{JoinKey: &api.MovesAllowance{Key: key, Allow: 17}}
-	for words, f := range map[string]termsFlags{
-		"--moves-by " + key.String() + " --moves-allow 17": {},
-		"--no-moves cannot be combined with":               {noMoves: true, movesAllow: 1},
-		"is an operator's key":                             {movesBy: platform.String(), movesAllow: 1},
-		"--moves-allow: say":                               {movesBy: key.String()},
-		"use the slot":                                     {noMoves: true, machines: []string{"b"}},
-		"each platform once":                               {noMoves: true, machines: []string{"b=" + key.String(), "c=" + key.String()}},
-	} {
-		if _, err := f.buildTerms(st, source, operators); err == nil || !strings.Contains(err.Error(), words) {
-			t.Errorf("%+v: %v, want %q", f, err, words)
-		}
-	}
-	if terms, err := (&termsFlags{noMoves: true}).buildTerms(st, source, operators); terms != nil || err != nil {
-		t.Errorf("--no-moves: terms = %+v, %v; want none", terms, err)
-	}
-	f := termsFlags{movesBy: key.String(), movesAllow: 2, machines: []string{"c=" + key.String(), "b=" + platform.String()}}
-	terms, err := f.buildTerms(st, source, operators)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := terms.Marshal(); err != nil || terms.Moves.Allow != 2 || terms.Machines[0].Slot != "b" {
-		t.Errorf("terms = %+v, marshal error = %v; want 2 moves, and slot b first", terms, err)
-	}
 }

@@ -76,7 +76,7 @@ func (o *operatorKeys) readExistingKeys(s *cli.Streams) error {
 	if o.ShareFile == "" {
 		return nil
 	}
-	raw, err := s.ReadText(o.ShareFile, maxOutputFile)
+	raw, err := s.ReadText(o.ShareFile, MaxOutputFile)
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (o *operatorKeys) generateShareKey() error {
 		return err
 	}
 	o.Recipient = identity.Recipient().String()
-	return files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s%s\n%s\n", o.Recipient, ownerComment, o.PublicKey, identity))
+	return files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s%s\n%s\n", o.Recipient, OwnerComment, o.PublicKey, identity))
 }
 
 // explainKeyExists replaces the error for an existing key file with advice. It returns other errors unchanged.
@@ -180,9 +180,9 @@ func ReadOperator(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// readKeyOfOperator reads a secret key file, and checks that the key belongs to one of the operators. For the error
+// ReadKeyOfOperator reads a secret key file, and checks that the key belongs to one of the operators. For the error
 // message, listedBy says where that list comes from: "statement" or "cluster".
-func readKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, listedBy string) (ed25519.PrivateKey, error) {
+func ReadKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, listedBy string) (ed25519.PrivateKey, error) {
 	key, err := ReadOperator(s, name)
 	if err != nil {
 		return nil, err
@@ -215,3 +215,6 @@ func unwrapRecipient(text string) string {
 		return row
 	})
 }
+
+// OwnerComment begins the line in a share key file that contains the public operator key of its owner.
+const OwnerComment = "# operator key: "

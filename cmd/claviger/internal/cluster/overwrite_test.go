@@ -21,7 +21,7 @@ func TestSecretsAreNotWrittenOver(t *testing.T) {
 	if err := os.Symlink(key, link); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(memoryFile(key), []byte(`{"clusters":[]}`), 0o600); err != nil {
+	if err := os.WriteFile(key+".epochs", []byte(`{"clusters":[]}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	before, err := os.ReadFile(key)
@@ -39,7 +39,7 @@ func TestSecretsAreNotWrittenOver(t *testing.T) {
 		"an approval": {"cluster", "recover", "approve", "--cluster-id", "00", "--statement", "0123456789abcdef", "--report", c.pathOf("none.json"), "--key", key, "--out", key},
 		"a share":     {"cluster", "recover", "return", "--cluster-id", "00", "--genesis-policy", "--request", c.pathOf("none.json"), "--share", key, "--out", key},
 		"an approval over what the key has signed": {"cluster", "recover", "approve", "--cluster-id", "00", "--statement", "0123456789abcdef", "--report", c.pathOf("none.json"),
-			"--key", key, "--out", memoryFile(key)},
+			"--key", key, "--out", key + ".epochs"},
 	} {
 		if _, text := c.runClaviger(2, args...); !strings.Contains(text, "cannot be recreated") {
 			t.Errorf("--out of %s: got %q, want the refusal 'cannot be recreated'", what, text)

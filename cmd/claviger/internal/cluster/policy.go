@@ -116,7 +116,7 @@ func (f *policyFlags) addConstraints(list []string) ([]string, error) {
 		if slices.Contains(list, constraint.String()) {
 			return nil, cli.Usagef("--add %q: the policy already contains it", text)
 		}
-		if err := checkNewConstraint(constraint.String()); err != nil && !f.acceptWeak {
+		if err := CheckNewConstraint(constraint.String()); err != nil && !f.acceptWeak {
 			return nil, err
 		}
 		list = append(list, constraint.String())

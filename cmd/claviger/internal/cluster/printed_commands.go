@@ -12,6 +12,7 @@ const ManagementKeyPlaceholder = "MANAGEMENT-KEY"
 
 // FolderCommand returns the text of a 'claviger cluster' command that works on the folder dir, for a message. It repeats the
 // values of --management-key and --sim, unless they are empty. The args must already be quoted.
+// FolderCommand returns the command line of a subcommand of 'claviger cluster' for this folder.
 func FolderCommand(name, dir, keyFile, sim string, args ...string) string {
 	words := append([]string{"claviger cluster", name, remedy.Path(dir)}, args...)
 	if keyFile != "" {
@@ -23,12 +24,12 @@ func FolderCommand(name, dir, keyFile, sim string, args ...string) string {
 	return strings.Join(words, " ")
 }
 
-func (t *clusterFolder) folderCommand(name string) string {
-	return FolderCommand(name, t.dir, t.keyFile, t.sim)
+func (t *Folder) FolderCommand(name string) string {
+	return FolderCommand(name, t.Dir, t.KeyFile, t.Sim)
 }
 
-// sameCluster returns the flags with which a printed command reaches the folder's cluster. Each has a space in front.
-func (t *clusterFolder) sameCluster() string {
-	flags := connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim}
+// SameCluster returns the flags with which a printed command reaches the folder's cluster. Each has a space in front.
+func (t *Folder) SameCluster() string {
+	flags := connect.Flags{Streams: t.Streams, Cluster: t.ClusterFile(), Sim: t.Sim}
 	return flags.SameCluster()
 }

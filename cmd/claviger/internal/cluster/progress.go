@@ -8,20 +8,21 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// progress is the output of a command that advances a bootstrap or a recovery.
-type progress struct {
+// Progress is the output of a command that advances a bootstrap or a recovery.
+type Progress struct {
 	// State is "approvals" or "shares" if the node waits for those. Otherwise it is "running", "recovered", "rehearsed"
 	// or "collected".
 	State     string   `json:"state"`
 	ClusterID api.ID   `json:"cluster_id,omitzero"`
 	Files     []string `json:"files,omitempty"` // paths on this machine
 
-	text string // printed unless --json is set
+	Text string `json:"-"` // printed unless --json is set
 }
 
-func (t *clusterFolder) printProgress(p progress) error {
-	return t.streams.Print(p, func(w io.Writer) {
+// PrintProgress prints p as text or as JSON.
+func (t *Folder) PrintProgress(p Progress) error {
+	return t.Streams.Print(p, func(w io.Writer) {
 		cli.Rows{W: w}.List("collected", p.Files)
-		fmt.Fprintln(w, p.text)
+		fmt.Fprintln(w, p.Text)
 	})
 }

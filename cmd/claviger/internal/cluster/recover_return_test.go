@@ -100,3 +100,28 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 		t.Errorf("with only --with, want a note that the enclave may need more shares in: %s", out)
 	}
 }
+
+// The recovery commands refuse missing flags, missing or malformed files, and invalid constraints.
+func TestRecoverUsage(t *testing.T) {
+	t.Parallel()
+	c := newGenesisFixture(t)
+	c.writeJSON("junk.json", map[string]int{"x": 1})
+	for _, args := range [][]string{
+		{"cluster", "recover", "return"},
+		{"cluster", "recover", "inspect"},
+		{"cluster", "recover", "approve"},
+		{"cluster", "recover", "return", "--request", c.pathOf("none.json")},
+		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json")},
+		{"cluster", "recover", "inspect", "--report", c.pathOf("none.json")},
+	} {
+		c.runClaviger(2, args...)
+	}
+	for _, args := range [][]string{
+		{"cluster", "recover", "return", "--request", c.pathOf("junk.json")},
+		{"cluster", "recover", "inspect", "--report", c.pathOf("junk.json")},
+		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json"), "--cluster-id", strings.Repeat("ab", 32)},
+	} {
+		_, errs := c.runClaviger(1, args...)
+		c.wantContains(errs, "is not what was expected")
+	}
+}

@@ -21,7 +21,7 @@ import (
 var (
 	// ErrRejected means that the server has refused the TLS handshake. On the management port, it does not know the
 	// client's key. On the API port, the node is serving, so its setup endpoint is closed.
-	ErrRejected = errServing
+	ErrRejected = ErrServing
 	// ErrSilent means that the server has not answered.
 	ErrSilent = errNoAnswer
 	// ErrRefused means that the server has answered with an HTTP error status.
@@ -47,11 +47,11 @@ type Site struct {
 }
 
 func (s *Site) attestFlags() setupFlags {
-	return setupFlags{sim: s.Sim, timeout: s.Timeout, dir: s.Dir}
+	return setupFlags{Sim: s.Sim, Timeout: s.Timeout, Dir: s.Dir}
 }
 
-func (s *Site) openFolder(key tls.Certificate) (*clusterFolder, error) {
-	t := &clusterFolder{setupFlags: s.attestFlags(), takeOver: s.TakeOver, streams: s.Streams, key: key, spec: s.Spec}
+func (s *Site) openFolder(key tls.Certificate) (*Folder, error) {
+	t := &Folder{setupFlags: s.attestFlags(), TakeOver: s.TakeOver, Streams: s.Streams, Key: key, Spec: s.Spec}
 	_, err := t.readNodes()
 	return t, err
 }
@@ -63,7 +63,7 @@ func (s *Site) Bootstrap(ctx context.Context, key tls.Certificate, operatorKeys 
 	if err != nil {
 		return false, err
 	}
-	t.confirmed = confirmed
+	t.Confirmed = confirmed
 	file, _, err := t.bootstrap(ctx, operatorKeys)
 	return file == nil, err
 }
@@ -74,27 +74,27 @@ func (s *Site) StartNode(ctx context.Context, key tls.Certificate, slot string) 
 	if err != nil {
 		return err
 	}
-	n, err := t.nodeInSlot(slot)
+	n, err := t.NodeInSlot(slot)
 	if err != nil {
 		return err
 	}
-	file, err := clusterfile.Read(t.clusterFile())
+	file, err := clusterfile.Read(t.ClusterFile())
 	if err != nil {
 		return err
 	}
 	err = t.startJoining(ctx, n, file)
-	if errors.Is(err, errServing) {
+	if errors.Is(err, ErrServing) {
 		return nil
 	}
 	return err
 }
 
 // Remote is a client of one machine's management API. Its answers are unverified until Site.Attest has succeeded.
-type Remote struct{ c *machineClient }
+type Remote struct{ c *MachineClient }
 
 // NewRemote returns a client that authenticates with key.
 func NewRemote(address string, key tls.Certificate) Remote {
-	c := newMachineClient(address, key)
+	c := NewMachineClient(address, key)
 	c.dialTimeout = managementDialTimeout
 	return Remote{c}
 }
@@ -109,7 +109,7 @@ func newManagementClient(apiAddress string, key tls.Certificate) Remote {
 
 // Call posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into answer.
 func (r Remote) Call(ctx context.Context, path string, message, answer any) error {
-	return r.c.callJSON(ctx, path, message, answer)
+	return r.c.CallJSON(ctx, path, message, answer)
 }
 
 // Probe fetches the unverified status. It must be the first request of r, and returns ErrRejected if the machine does
@@ -210,7 +210,7 @@ type Attested struct {
 // Attest verifies a machine's evidence. From then on, r talks only to that process.
 func (s *Site) Attest(ctx context.Context, r Remote) (*Attested, error) {
 	flags := s.attestFlags()
-	view, err := flags.attestMachine(ctx, s.Streams, r.c, withoutKernelHashes, nil)
+	view, err := flags.AttestMachine(ctx, s.Streams, r.c, WithoutKernelHashes, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -161,7 +161,7 @@ func (f *reportFlags) listNodes(r *siteReport) (*connect.Target, error) {
 		if err != nil {
 			return nil, err
 		}
-		r.Nodes = append(r.Nodes, nodeReport{Address: c.address})
+		r.Nodes = append(r.Nodes, nodeReport{Address: c.Address})
 	}
 	if f.cluster.Selected() == "" {
 		return nil, nil
@@ -230,22 +230,22 @@ func (n *nodeReport) fetchLog(ctx context.Context, setupKey []tls.Certificate) {
 // fetchEvidence gets and verifies a node's evidence through its setup endpoint, and records that endpoint's status too.
 // A serving node has closed the setup endpoint, so its evidence is fetched through its API instead.
 func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
-	c := newMachineClient(n.Address, setupKey...)
+	c := NewMachineClient(n.Address, setupKey...)
 	defer c.client.CloseIdleConnections()
 	var status manageapi.Status
-	err := c.callJSON(ctx, manageapi.StatusPath, nil, &status)
+	err := c.CallJSON(ctx, manageapi.StatusPath, nil, &status)
 	switch {
-	case errors.Is(err, errServing) && target != nil:
+	case errors.Is(err, ErrServing) && target != nil:
 		return n.fetchEvidenceFromAPI(ctx, target)
-	case errors.Is(err, errServing):
+	case errors.Is(err, ErrServing):
 		return errors.New("the node serves, so its evidence needs the cluster file: specify it with --cluster")
 	case err != nil:
 		return err
 	}
 
 	n.Door = &status
-	flags := setupFlags{sim: f.cluster.Sim, timeout: f.cluster.Timeout}
-	view, err := flags.attestMachine(ctx, f.cluster.Streams, c, withoutKernelHashes, nil)
+	flags := setupFlags{Sim: f.cluster.Sim, Timeout: f.cluster.Timeout}
+	view, err := flags.AttestMachine(ctx, f.cluster.Streams, c, WithoutKernelHashes, nil)
 	if view != nil {
 		n.Evidence = view.Evidence
 		n.Quote = view.quote
@@ -318,7 +318,7 @@ func (r *siteReport) checkNode(n nodeReport) {
 	fail := func(format string, args ...any) { r.noteFailure(n.Address, fmt.Errorf(format, args...)) }
 	r.noteFailure(n.Address, n.err)
 	if n.Door != nil { // the setup endpoint answers only while the node is not serving
-		fail("it is not serving, and reports that it is %s", quoteUntrusted(string(n.Door.State)))
+		fail("it is not serving, and reports that it is %s", QuoteUntrusted(string(n.Door.State)))
 	}
 	if v := n.Evidence; v != nil && (v.Status == attest.StatusRevoked || v.Status == attest.StatusNotSupported) {
 		fail("its TCB status is %s", v.Status)
@@ -377,7 +377,7 @@ func (r *siteReport) write(w io.Writer) {
 			n.Evidence.Write(w)
 		}
 		if n.Door != nil && n.Door.Problem != "" {
-			table.Add("node reports", "%s", quoteUntrusted(n.Door.Problem))
+			table.Add("node reports", "%s", QuoteUntrusted(n.Door.Problem))
 		}
 		table.List("its log", n.Log)
 	}

@@ -23,10 +23,10 @@ func (n *nodeReport) fetchEventLog(ctx context.Context, setupKey []tls.Certifica
 		peerPort := port - apiAbove
 		address = hostPort(host, peerPort+manageapi.ManagementAbove)
 	}
-	c := newMachineClient(address, setupKey...)
+	c := NewMachineClient(address, setupKey...)
 	defer c.client.CloseIdleConnections()
 	var answer manageapi.EventLog
-	if c.callJSON(ctx, manageapi.EventLogPath, nil, &answer) == nil {
+	if c.CallJSON(ctx, manageapi.EventLogPath, nil, &answer) == nil {
 		n.EventLog = answer.Log
 		n.RejectedQuote = answer.RejectedQuote
 	}

@@ -54,9 +54,9 @@ func reportedRTMR0Warnings(nodePolicy []string) []string {
 }
 
 // pinnedImage returns the image section of the folder's cluster.yaml. A folder without that file pins nothing.
-func (t *clusterFolder) pinnedImage() clusterspec.Image {
-	if t.spec == nil {
+func (t *Folder) pinnedImage() clusterspec.Image {
+	if t.Spec == nil {
 		return clusterspec.Image{}
 	}
-	return t.spec.Image
+	return t.Spec.Image
 }

@@ -18,8 +18,8 @@ func TestResponseFileFollowsNoLink(t *testing.T) {
 	if err := os.Symlink(mine, filepath.Join(shared, "answer.json")); err != nil {
 		t.Fatal(err)
 	}
-	a := responseFile{document: filepath.Join(shared, "request.json"), awaitedName: "answer.json", unit: "shares", nextPerson: "holder"}
-	name, err := a.write([]string{"share"})
+	a := ResponseFile{Document: filepath.Join(shared, "request.json"), AwaitedName: "answer.json", Unit: "shares", NextPerson: "holder"}
+	name, err := a.Write([]string{"share"})
 	if err == nil || !strings.Contains(err.Error(), "which is outside of") {
 		t.Errorf("write through the link: %v, want a refusal because it leads out of the folder", err)
 	}
@@ -31,7 +31,7 @@ func TestResponseFileFollowsNoLink(t *testing.T) {
 	if err := os.Remove(name); err != nil {
 		t.Fatalf("remove the link: %v", err)
 	}
-	if _, err := a.write([]string{"share"}); err != nil {
+	if _, err := a.Write([]string{"share"}); err != nil {
 		t.Fatalf("write without the link: %v", err)
 	}
 	if raw, err := os.ReadFile(name); err != nil || !strings.Contains(string(raw), `"share"`) {

@@ -15,24 +15,24 @@ import (
 // confirmGenesis shows the first node's genesis statement, and signs it with keys if the operator agrees. It fetches the
 // statement only once, so that an attacker cannot swap it between the review and the signature. The result waits says
 // whether the node still waits for further operators.
-func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (waits bool, err error) {
+func (t *Folder) confirmGenesis(ctx context.Context, keys []string) (waits bool, err error) {
 	var st node.Statement
 	n := t.firstNode
-	s := t.streams
-	if err := n.callJSON(ctx, manageapi.StatementPath, nil, &st); err != nil {
+	s := t.Streams
+	if err := n.CallJSON(ctx, manageapi.StatementPath, nil, &st); err != nil {
 		return false, err
 	}
 	view, m, err := newGenesisView(&st)
 	if err != nil {
-		return false, fmt.Errorf("%s shows no genesis statement: %w", n.address, err)
+		return false, fmt.Errorf("%s shows no genesis statement: %w", n.Address, err)
 	}
-	if field := n.config.Genesis.FirstDifference(&st, m); field != "" {
+	if field := n.Config.Genesis.FirstDifference(&st, m); field != "" {
 		return false, fmt.Errorf(
 			"%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was signed. Restart its machine, and repeat this command",
-			n.address, nodeFile, field)
+			n.Address, nodeFile, field)
 	}
 
-	verifier, now, err := t.newVerifier(s, n.config.Sim != nil)
+	verifier, now, err := t.NewVerifier(s, n.Config.Sim != nil)
 	if err != nil {
 		return false, err
 	}
@@ -42,11 +42,11 @@ func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (wait
 	if !view.Evidence.OK {
 		return false, fmt.Errorf("nothing was signed: %w", view.Evidence.Err)
 	}
-	for _, warning := range reportedValueWarnings(s, m.NodePolicy, t.pinnedImage(), t.dir) {
+	for _, warning := range reportedValueWarnings(s, m.NodePolicy, t.pinnedImage(), t.Dir) {
 		fmt.Fprintln(s.Err, warning)
 	}
 	const question = "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign"
-	if !t.confirmed && !AskForYes(ctx, s, question) {
+	if !t.Confirmed && !AskForYes(ctx, s, question) {
 		return false, fmt.Errorf(
 			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node %s'",
 			n.nodeAddress())
@@ -56,7 +56,7 @@ func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (wait
 	if err != nil {
 		return true, err
 	}
-	if err := n.callJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode); err != nil {
+	if err := n.CallJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode); err != nil {
 		return true, err
 	}
 	if uint64(view.AtNode) < view.Threshold {

@@ -46,7 +46,7 @@ func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 
 	// The operators can connect although the limit is reached.
 	s.wantOutput(0, "waits for the operators", "setup @production")
-	wantRefusal(t, a.openSetupClient("").callJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
+	wantRefusal(t, a.openSetupClient("").CallJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 
 // remoteListener makes its connections appear to come from another machine, because the rate limit exempts loopback.
@@ -84,13 +84,13 @@ func TestManyTransfersStayWithinTheRateLimit(t *testing.T) {
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(t.Context(), remoteListener{listener}) })
 		t.Cleanup(serving.Wait)
-		c := newMachineClient(listener.Addr().String())
+		c := NewMachineClient(listener.Addr().String())
 		c.client.Transport.(*http.Transport).DialContext = network.DialContext
 		defer c.client.CloseIdleConnections()
 		for n := range 2 * manageapi.Burst {
 			const name = "old/a/roots-1-ab.wrapped"
-			_, err := c.readFile(t.Context(), name)
-			if err := errors.Join(err, c.putFile(t.Context(), name, strings.NewReader("x"), 1)); err != nil {
+			_, err := c.ReadFile(t.Context(), name)
+			if err := errors.Join(err, c.PutFile(t.Context(), name, strings.NewReader("x"), 1)); err != nil {
 				t.Fatalf("file %d: %v", n, err)
 			}
 		}

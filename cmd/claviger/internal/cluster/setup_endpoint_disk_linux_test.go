@@ -55,7 +55,7 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 
 	// An upload that does not fit leaves no partial file.
 	owner := a.bootDaemon().openSetupClient("production")
-	wantRefusal(t, owner.putFile(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
+	wantRefusal(t, owner.PutFile(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
 	if left, err := os.ReadDir(filepath.Join(a.disk, manageapi.CopiesDir, "a")); err != nil || len(left) != 0 {
 		t.Errorf("files after the failed upload = %v, %v; want none", left, err)
 	}

@@ -115,11 +115,11 @@ func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	s.initFolder("production", a)
 	s.wantOutput(0, "waits for the operators", "setup @production")
 	first := s.approveGenesis(a)
-	if _, err := a.openSetupClient("production").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	if _, err := a.openSetupClient("production").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	// The node has the only copy of the root secrets, so it refuses an order to stop. A restart loses them, and the bootstrap starts again.
-	wantRefusal(t, a.openSetupClient("production").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
+	wantRefusal(t, a.openSetupClient("production").CallJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
 	a.bootDaemon()
 	s.wantOutput(0, "waits for the operators", "setup @production")
 	second := s.approveGenesis(a)
@@ -150,7 +150,7 @@ func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
 	s.wantOutput(1, "another setup key has begun", "setup @two")
 	s.wantOutput(0, "waits for the operators", "setup @two --take-over")
-	if _, err := a.openSetupClient("one").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
+	if _, err := a.openSetupClient("one").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
 		t.Fatal(err)
 	}
 
@@ -161,7 +161,7 @@ func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	second := s.jsonField("cluster_id", "approve --node %s", a)
 	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @bob.key", a, second)
 	s.wantOutput(0, "2 of 2", "approve --node %s --cluster-id %s --key @carol.key", a, second)
-	if _, err := a.openSetupClient("two").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	if _, err := a.openSetupClient("two").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
@@ -171,7 +171,7 @@ func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	// A node with data keeps its key and its cluster.
 	a.bootDaemon()
 	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
-	wantRefusal(t, a.openSetupClient("two").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
+	wantRefusal(t, a.openSetupClient("two").CallJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
 // The setup endpoint refuses unauthenticated clients, invalid orders, and paths outside the files that it may transfer.
@@ -195,18 +195,18 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 	s.wantOutput(0, "waits for the operators", "setup @production")
 
 	unauthenticated, owner := a.openSetupClient(""), a.openSetupClient("production")
-	order := func(c *machineClient, o manageapi.Order) error {
-		return c.callJSON(ctx, manageapi.OrderPath, o, new(bool))
+	order := func(c *MachineClient, o manageapi.Order) error {
+		return c.CallJSON(ctx, manageapi.OrderPath, o, new(bool))
 	}
 	wantRefusal(t, order(unauthenticated, manageapi.Order{Start: manageapi.Waiting}), "needs a setup key")
 	for _, path := range []string{manageapi.FilesPath, manageapi.FilesPath + manageapi.ClusterFile} {
-		wantRefusal(t, unauthenticated.callJSON(ctx, path, nil, new(any)), "(403)")
+		wantRefusal(t, unauthenticated.CallJSON(ctx, path, nil, new(any)), "(403)")
 	}
-	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
-	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
-	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
+	wantRefusal(t, unauthenticated.CallJSON(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
+	wantRefusal(t, unauthenticated.CallJSON(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
+	wantRefusal(t, unauthenticated.CallJSON(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
 	wantRefusal(t, order(owner, manageapi.Order{Start: "dancing"}), "unknown start mode")
-	wantRefusal(t, owner.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
+	wantRefusal(t, owner.CallJSON(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
 		config + "recovery: {archives: [data/../..]}\n", strings.ReplaceAll(config, a.setupAddress(), "127.0.0.1:1"),
@@ -214,9 +214,9 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 		wantRefusal(t, order(owner, manageapi.Order{Start: manageapi.Joining, Config: []byte(changed)}), "over the network must have")
 	}
 	for _, name := range []string{manageapi.JoinKeyFile, nodeFile, "setup.pub", "data/shares/share-1.txt"} {
-		_, err := owner.readFile(ctx, name)
+		_, err := owner.ReadFile(ctx, name)
 		wantRefusal(t, err, "cannot be downloaded")
-		wantRefusal(t, owner.putFile(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
+		wantRefusal(t, owner.PutFile(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
 	}
 
 	// The endpoint follows no symbolic links.
@@ -227,9 +227,9 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	_, err := owner.readFile(ctx, manageapi.ClusterFile)
+	_, err := owner.ReadFile(ctx, manageapi.ClusterFile)
 	wantRefusal(t, err, "is a link")
-	wantRefusal(t, owner.putFile(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
+	wantRefusal(t, owner.PutFile(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
 	if files, _ := os.ReadDir(outside); len(files) != 1 {
 		t.Errorf("the setup endpoint has written through a link: %v", files)
 	}
@@ -248,7 +248,7 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 		s.initFolder(folder, m)
 		s.wantOutput(0, "waits for the operators", "setup @%s", folder)
 		s.approveGenesis(m)
-		if _, err := m.openSetupClient(folder).awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+		if _, err := m.openSetupClient(folder).AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 			t.Fatal(err)
 		}
 	}

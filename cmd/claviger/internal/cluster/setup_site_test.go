@@ -125,10 +125,10 @@ func (m *setupMachine) bootDaemon() *setupMachine {
 }
 
 // openSetupClient waits for the setup endpoint, and returns a client with the setup key of a folder, or without a key if folder is empty.
-func (m *setupMachine) openSetupClient(folder string) *machineClient {
+func (m *setupMachine) openSetupClient(folder string) *MachineClient {
 	t := m.fixture.t
 	t.Helper()
-	c := newMachineClient(m.setupAddress())
+	c := NewMachineClient(m.setupAddress())
 	if folder != "" {
 		key, err := ReadOperator(&cli.Streams{}, m.fixture.pathOf(folder+"/"+setupKeyFile))
 		if err != nil {
@@ -138,9 +138,9 @@ func (m *setupMachine) openSetupClient(folder string) *machineClient {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c = newMachineClient(m.setupAddress(), certificate)
+		c = NewMachineClient(m.setupAddress(), certificate)
 	}
-	if _, err := c.awaitStatus(t.Context(), time.Minute, true, anyStatus); err != nil {
+	if _, err := c.AwaitStatus(t.Context(), time.Minute, true, AnyStatus); err != nil {
 		t.Fatal(err)
 	}
 	return c

@@ -26,10 +26,10 @@ func TestClusterIsBootstrappedAndJoinedOverTheNetwork(t *testing.T) {
 	s.wantOutput(0, "3 nodes vote", "setup @production")
 
 	// A serving node has closed its setup endpoint, even for an authenticated connection that was already open.
-	if err := atA.callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
+	if err := atA.CallJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
 		t.Fatal("a serving node has accepted an order")
 	}
-	if err := atA.callJSON(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, errServing) {
+	if err := atA.CallJSON(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, ErrServing) {
 		t.Fatalf("list the files of a serving node: got %v, want errServing", err)
 	}
 	s.wantOutput(1, "its setup endpoint is closed", "node %s", b)
@@ -75,7 +75,7 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 
 	// A removed node reopens its setup endpoint, and reports the reason there.
 	s.runCluster(0, "remove c --cluster @production/cluster.json --key @alice.key --key @bob.key")
-	if _, err := c.openSetupClient("production").awaitStatus(t.Context(), defaultNodeTimeout, true, func(s *manageapi.Status) bool {
+	if _, err := c.openSetupClient("production").AwaitStatus(t.Context(), defaultNodeTimeout, true, func(s *manageapi.Status) bool {
 		return s.State == manageapi.Waiting && strings.Contains(s.Problem, "no longer a member")
 	}); err != nil {
 		t.Fatal(err)

@@ -223,8 +223,8 @@ func (f *statementFlags) signAndSubmit(ctx context.Context, s *cli.Streams, c *c
 // gatherSignatures adds the signatures of --with and --key to the request. An invalid signature is an error, because the
 // operators would otherwise learn too late that it does not count.
 func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error {
-	signed := signatures{Operators: ch.operators, Message: ch.request.Statement}
-	thenSigned := newCompanionSignatures(ch.operators, followingPolicyOf(ch.request).Statement) // the signatures of f.then, if there is one
+	signed := Signatures{Operators: ch.operators, Message: ch.request.Statement}
+	thenSigned := NewCompanionSignatures(ch.operators, followingPolicyOf(ch.request).Statement) // the signatures of f.then, if there is one
 	others, err := f.readOthersRequests(s)
 	if err != nil {
 		return err
@@ -246,18 +246,18 @@ func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		theirThen := followingPolicyOf(theirs)
-		if err := thenSigned.addFromFile(theirThen.Statement, theirThen.Approvals); err != nil {
+		if err := thenSigned.AddFromFile(theirThen.Statement, theirThen.Approvals); err != nil {
 			return fmt.Errorf("%s: %w: --then-remove: %w", name, errStatementMismatch, err)
 		}
 	}
 
 	for _, name := range f.keys {
-		key, err := readKeyOfOperator(s, name, ch.operators, "cluster")
+		key, err := ReadKeyOfOperator(s, name, ch.operators, "cluster")
 		if err != nil {
 			return err
 		}
 		ch.signers[name] = key
-		if err := errors.Join(signed.Add(api.Approve(signed.Message, key)...), thenSigned.sign(key)); err != nil {
+		if err := errors.Join(signed.Add(api.Approve(signed.Message, key)...), thenSigned.Sign(key)); err != nil {
 			return err
 		}
 	}

@@ -10,9 +10,9 @@ import (
 // errInvalidApproval means that a file contains a signature that is not a valid operator's signature of the message.
 var errInvalidApproval = errors.New("not an approval of this statement")
 
-// signatures collects the operators' signatures of one message. Each operator adds theirs to the file that the previous
+// Signatures collects the operators' signatures of one message. Each operator adds theirs to the file that the previous
 // one has written.
-type signatures struct {
+type Signatures struct {
 	Operators *api.Operators
 	Message   []byte
 
@@ -21,7 +21,7 @@ type signatures struct {
 
 // Add verifies and adds signatures. An invalid signature is an error, because the operators would otherwise learn only
 // when they use the file that it does not count. A second signature by the same operator has no effect.
-func (s *signatures) Add(list ...api.Approval) error {
+func (s *Signatures) Add(list ...api.Approval) error {
 	for _, a := range list {
 		switch {
 		case !s.Operators.Has(a.Key):
@@ -36,10 +36,10 @@ func (s *signatures) Add(list ...api.Approval) error {
 }
 
 // List returns the signatures in canonical order, which is the only order that nodes accept.
-func (s *signatures) List() []api.Approval { return s.Operators.Collect(s.Message, s.list) }
+func (s *Signatures) List() []api.Approval { return s.Operators.Collect(s.Message, s.list) }
 
 // Keys returns the public keys of the signers, in hex.
-func (s *signatures) Keys() (keys []string) {
+func (s *Signatures) Keys() (keys []string) {
 	for _, a := range s.List() {
 		keys = append(keys, fmt.Sprintf("%x", a.Key))
 	}

@@ -10,16 +10,17 @@ import (
 
 var errOtherCompanion = errors.New("the additional terms signed with the statement differ")
 
-// companionSignatures collects the signatures of an optional second message that operators sign together with a
+// CompanionSignatures collects the signatures of an optional second message that operators sign together with a
 // statement. If the message is nil, it collects nothing, and refuses the file of an operator who has signed such a message.
-type companionSignatures struct{ signatures }
+type CompanionSignatures struct{ Signatures }
 
-func newCompanionSignatures(operators *api.Operators, message []byte) *companionSignatures {
-	return &companionSignatures{signatures{Operators: operators, Message: message}}
+// NewCompanionSignatures returns an empty collection for message, which may be nil.
+func NewCompanionSignatures(operators *api.Operators, message []byte) *CompanionSignatures {
+	return &CompanionSignatures{Signatures{Operators: operators, Message: message}}
 }
 
-// addFromFile adds the approvals from another operator's file. The message in that file must be the same as ours.
-func (c *companionSignatures) addFromFile(message []byte, approvals []api.Approval) error {
+// AddFromFile adds the approvals from another operator's file. The message in that file must be the same as ours.
+func (c *CompanionSignatures) AddFromFile(message []byte, approvals []api.Approval) error {
 	if !bytes.Equal(message, c.Message) {
 		return errOtherCompanion
 	}
@@ -29,8 +30,8 @@ func (c *companionSignatures) addFromFile(message []byte, approvals []api.Approv
 	return c.Add(approvals...)
 }
 
-// sign adds the approval of key, unless there is no message.
-func (c *companionSignatures) sign(key ed25519.PrivateKey) error {
+// Sign adds the approval of key, unless there is no message.
+func (c *CompanionSignatures) Sign(key ed25519.PrivateKey) error {
 	if c.Message == nil {
 		return nil
 	}

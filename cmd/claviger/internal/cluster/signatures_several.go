@@ -8,12 +8,12 @@ import (
 
 // severalSignatures collects the signatures of several messages that each operator signs together. In a file, the
 // signatures of all messages form a single list.
-type severalSignatures []signatures
+type severalSignatures []Signatures
 
 // newSeveralSignatures returns an empty collection. There must be at least one message.
 func newSeveralSignatures(operators *api.Operators, messages [][]byte) (s severalSignatures) {
 	for _, message := range messages {
-		s = append(s, signatures{Operators: operators, Message: message})
+		s = append(s, Signatures{Operators: operators, Message: message})
 	}
 	return s
 }

@@ -20,7 +20,7 @@ func TestSignatures(t *testing.T) {
 	message := []byte("statement")
 	one, two, outsider := keyFromSeed(1), keyFromSeed(2), keyFromSeed(3)
 	operators := &api.Operators{Threshold: 2, Keys: [][]byte{one.Public().(ed25519.PublicKey), two.Public().(ed25519.PublicKey)}}
-	s := signatures{Operators: operators, Message: message}
+	s := Signatures{Operators: operators, Message: message}
 	for name, list := range map[string][]api.Approval{
 		"is not an operator":        api.Approve(message, outsider),
 		"for a different statement": api.Approve([]byte("another"), one),

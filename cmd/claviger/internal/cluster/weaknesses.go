@@ -5,14 +5,15 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/policy"
 )
 
-// checkNewConstraint checks a constraint that is about to be added to a node policy. It refuses a constraint for Nitro
+// CheckNewConstraint checks a constraint that is about to be added to a node policy. It refuses a constraint for Nitro
 // Enclaves. It also refuses an SEV-SNP constraint that does not say which processors it allows, or that allows any firmware
 // on one of them.
-func checkNewConstraint(text string) error {
+func CheckNewConstraint(text string) error {
 	c, err := policy.ParseConstraint(text)
 	if err != nil {
 		return nil // the callers check the syntax themselves
@@ -29,4 +30,22 @@ func checkNewConstraint(text string) error {
 		}
 	}
 	return nil
+}
+
+// NodeConstraints parses constraints for a node policy, and returns them in canonical form. The flag name is for error
+// messages.
+func NodeConstraints(flag string, texts []string) ([]string, error) {
+	var list []string
+	for _, text := range texts {
+		c, err := userinput.ParseConstraint(flag, text)
+		if err != nil {
+			return nil, err
+		}
+		if _, governed := c.Governed(); governed || c.Insecure() {
+			return nil, cli.Usagef(
+				"%s %q cannot be used in a node policy: it must identify code and exclude debug enclaves, whose host can read their memory", flag, text)
+		}
+		list = append(list, c.String())
+	}
+	return list, nil
 }

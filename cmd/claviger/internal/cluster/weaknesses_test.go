@@ -18,11 +18,8 @@ func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 		"": true, " AMDCPU:genoa": false, " AMDCPU:milan": false,
 		" AMDCPU:genoa AMDCPU:turin AMDTCB:turin-snp4": true, " AMDCPU:turin AMDTCB:turin-snp4": false,
 	} {
-		if err := checkNewConstraint(guest + tokens); (err != nil) != refused {
+		if err := CheckNewConstraint(guest + tokens); (err != nil) != refused {
 			t.Errorf("constraint with %q: got %v; want a refusal: %t", tokens, err, refused)
-		}
-		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admittedConstraints(); (err != nil) != refused {
-			t.Errorf("--admit with %q: got %v; want a refusal: %t", tokens, err, refused)
 		}
 	}
 	genesis := &api.Manifest{NodePolicy: []string{guest}}

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/recovery"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
-// applyAfterRestore runs apply on behalf of 'cluster restore'. It implements cluster.ApplyFunc.
-func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot string, waits bool, err error) {
+// applyAfterRestore runs apply on behalf of 'cluster restore'. It implements recovery.ApplyFunc.
+func applyAfterRestore(ctx context.Context, order recovery.Apply) (snapshot string, waits bool, err error) {
 	a := applier{operatorKeys: order.OperatorKeys, yes: order.Yes, hookTimeout: defaultHookTimeout, afterRestore: true}
 	a.Site = order.Site
 	if order.ManagementKey != "" {

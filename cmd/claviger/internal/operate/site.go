@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/recovery"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
@@ -27,7 +28,8 @@ import (
 // Command returns 'claviger cluster', with the commands of this package added.
 func Command(s *cli.Streams) *cobra.Command {
 	group := cluster.Command(s)
-	for _, cmd := range []*cobra.Command{applyCommand(s), cluster.RestoreCommand(s, applyAfterRestore), snapshotCommand(s), logsCommand(s)} {
+	group.AddCommand(recovery.Command(s))
+	for _, cmd := range []*cobra.Command{applyCommand(s), recovery.RestoreCommand(s, applyAfterRestore), snapshotCommand(s), logsCommand(s)} {
 		group.AddCommand(connect.WithFolderDefault(s, cmd))
 	}
 	return group

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -18,13 +19,13 @@ import (
 // That is safe only on a spare machine. On a cluster member, a later command could mistake the rehearsal for a real
 // recovery and complete it, although the enclave has not been given the newest archives.
 func (r *recoveryRun) rehearsesArchives() bool {
-	targetIsMember := slices.ContainsFunc(r.nodes, func(n *folderNode) bool { return n.address == r.target.address })
+	targetIsMember := slices.ContainsFunc(r.Nodes, func(n *cluster.FolderNode) bool { return n.Address == r.target.Address })
 	if targetIsMember {
 		return false
 	}
 	for _, source := range r.copySources(nil) {
 		list, _ := source.folder.List() // if this fails, uploadSource reports the error later
-		if source.archives > 0 && hasArchive(list) {
+		if source.archives > 0 && cluster.HasArchive(list) {
 			return true
 		}
 	}
@@ -36,18 +37,18 @@ func (r *recoveryRun) rehearsesArchives() bool {
 func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) error {
 	var report node.RecoveryReport
 	reportPath := manageapi.FilesPath + manageapi.RecoveryDir + node.RecoveryReportFile
-	if err := r.target.callJSON(ctx, reportPath, nil, &report); err != nil {
+	if err := r.target.CallJSON(ctx, reportPath, nil, &report); err != nil {
 		return err
 	}
 	if id, err := report.ClusterID(); err != nil || id != file.ClusterID {
 		return fmt.Errorf("the node has not rehearsed cluster %s; repeat this command with --again", file.ClusterID)
 	}
 
-	constraints, policyErr := r.nodePolicy()
-	isSimulated := r.target.config.Sim != nil
-	verifier, now, verifierErr := r.newVerifier(r.streams, isSimulated)
+	constraints, policyErr := r.NodePolicy()
+	isSimulated := r.target.Config.Sim != nil
+	verifier, now, verifierErr := r.NewVerifier(r.Streams, isSimulated)
 	// The enclave holds the root secrets, so try to stop it even if its report cannot be verified.
-	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
+	stopErr := r.SendOrder(ctx, r.target, manageapi.Waiting, nil)
 	if err := errors.Join(policyErr, verifierErr, stopErr); err != nil {
 		return err
 	}
@@ -72,14 +73,14 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 
 	text := fmt.Sprintf("REHEARSED: the shares open the root secrets, and the archives restore epoch %d up to entry %d, with %d key releases.",
 		newest.Epoch, newest.Index, newest.LogSize)
-	return r.printProgress(progress{State: "rehearsed", ClusterID: file.ClusterID, text: text})
+	return r.PrintProgress(cluster.Progress{State: "rehearsed", ClusterID: file.ClusterID, Text: text})
 }
 
 // checkEnclaveGotShares returns an error unless enclave is the one whose request the operators have answered with their
 // shares. The report of any other enclave would say nothing about those shares.
 func (r *recoveryRun) checkEnclaveGotShares(enclave api.ID) error {
 	var request node.RecoveryRequest
-	err := readJSON(r.streams, r.documentPath(node.RecoveryRequestFile), &request)
+	err := readJSON(r.Streams, r.documentPath(node.RecoveryRequestFile), &request)
 	if err != nil || request.Enclave != enclave {
 		return errors.Join(errors.New("the report is not from the enclave that got the shares; repeat the rehearsal"), err)
 	}
@@ -94,11 +95,11 @@ func (r *recoveryRun) checkArchivesIntact(archives []node.ArchiveReport) error {
 		if a.Problem == "" && a.Torn == "" {
 			continue
 		}
-		damage := fmt.Errorf("the archive %s is damaged: %s", quoteUntrusted(a.Path), quoteUntrusted(a.Problem+a.Torn))
-		if isFromSnapshot(r.dir) || len(r.snapshotSources) > 0 {
+		damage := fmt.Errorf("the archive %s is damaged: %s", cluster.QuoteUntrusted(a.Path), cluster.QuoteUntrusted(a.Problem+a.Torn))
+		if cluster.IsFromSnapshot(r.Dir) || len(r.snapshotSources) > 0 {
 			return fmt.Errorf("%w\nTake a new snapshot", damage)
 		}
-		r.streams.Notice(damage.Error())
+		r.Streams.Notice(damage.Error())
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"crypto/ed25519"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -33,10 +34,7 @@ func (f *ownerFlags) registerIgnoreJournal(flags *pflag.FlagSet) {
 	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although a journal or the cluster folder contradicts the cluster, its node policy or its operators")
 }
 
-// ownerComment begins the line in a share key file that contains the public operator key of its owner.
-const ownerComment = "# operator key: "
-
-var ownerLine = regexp.MustCompile(`(?m)^` + ownerComment + `([0-9a-f]{64})\s*$`)
+var ownerLine = regexp.MustCompile(`(?m)^` + cluster.OwnerComment + `([0-9a-f]{64})\s*$`)
 
 // unconfirmedWarning is shown if no journal of a share's owner confirms the cluster.
 const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its node policy, because no journal of yours was found.\n" +
@@ -46,7 +44,7 @@ const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its 
 func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 	var signers []journal.Signer
 	for _, name := range f.operatorKeys {
-		key, err := ReadOperator(s, name)
+		key, err := cluster.ReadOperator(s, name)
 		if err != nil {
 			return nil, err
 		}
@@ -88,11 +86,11 @@ func checkJournalError(s *cli.Streams, readErr error, tolerable bool) error {
 // use a cluster's list of recipients, because anybody can bootstrap a cluster with another person's recipient.
 func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	target, err := filepath.EvalSymlinks(shareKey)
-	if err != nil || !isRegularFile(target) {
+	if err != nil || !cluster.IsRegularFile(target) {
 		return nil, nil // the share key may be a pipe, which cannot be read twice
 	}
 	var keys [][]byte
-	if text, err := s.ReadText(shareKey, maxOutputFile); err == nil {
+	if text, err := s.ReadText(shareKey, cluster.MaxOutputFile); err == nil {
 		if match := ownerLine.FindSubmatch(text); match != nil {
 			key, _ := hex.DecodeString(string(match[1]))
 			keys = append(keys, key)
@@ -102,7 +100,7 @@ func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	paths := journalsIn(".", filepath.Dir(shareKey), filepath.Dir(target))
 	if owner, _, found := strings.Cut(filepath.Base(shareKey), "-share"); found {
 		name := filepath.Join(filepath.Dir(shareKey), owner+".key")
-		if key, err := ReadOperator(s, name); err == nil {
+		if key, err := cluster.ReadOperator(s, name); err == nil {
 			keys = append(keys, key.Public().(ed25519.PublicKey))
 			paths = append(paths, journal.Paths(name)...)
 		}
@@ -114,18 +112,13 @@ func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	return journal.ReadSigner(s, slices.Compact(paths), keys...)
 }
 
-func isRegularFile(name string) bool {
-	info, err := os.Stat(name)
-	return err == nil && info.Mode().IsRegular()
-}
-
 // journalsIn returns the paths of the journals in the given directories.
 func journalsIn(dirs ...string) []string {
 	var paths []string
 	for _, dir := range dirs {
 		entries, _ := os.ReadDir(dir) // without a journal, the caller warns that nothing is confirmed
 		for _, e := range entries {
-			if path := filepath.Join(dir, e.Name()); strings.HasSuffix(path, journal.Suffix) && isRegularFile(path) {
+			if path := filepath.Join(dir, e.Name()); strings.HasSuffix(path, journal.Suffix) && cluster.IsRegularFile(path) {
 				paths = append(paths, path)
 			}
 		}

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -22,12 +23,12 @@ var errOtherStatement = errors.New("the previous operators signed a statement th
 // recoverySignatures holds the signatures of a recovery statement, and of the two optional messages that are signed
 // together with it.
 type recoverySignatures struct {
-	statement  signatures
-	nodePolicy *companionSignatures
-	terms      *companionSignatures
+	statement  cluster.Signatures
+	nodePolicy *cluster.CompanionSignatures
+	terms      *cluster.CompanionSignatures
 }
 
-// addFromFile adds the approvals from another operator's file, which must be for exactly the same statement as ours.
+// AddFromFile adds the approvals from another operator's file, which must be for exactly the same statement as ours.
 func (r *recoverySignatures) addFromFile(theirs node.RecoveryApprovals, ours *api.RecoveryStatement) error {
 	if !bytes.Equal(theirs.Statement, r.statement.Message) {
 		return fmt.Errorf("%w: %s", errOtherStatement, describeRecoveryDifference(theirs.Statement, ours))
@@ -36,11 +37,11 @@ func (r *recoverySignatures) addFromFile(theirs node.RecoveryApprovals, ours *ap
 		return err
 	}
 	policy := cmp.Or(theirs.NodePolicy, &api.AdminRequest{})
-	if err := r.nodePolicy.addFromFile(policy.Statement, policy.Approvals); err != nil {
+	if err := r.nodePolicy.AddFromFile(policy.Statement, policy.Approvals); err != nil {
 		return fmt.Errorf("%w: they allow another build: %w", errOtherStatement, err)
 	}
 	terms := cmp.Or(theirs.Terms, &api.SignedAdmin{})
-	if err := r.terms.addFromFile(terms.Statement, terms.Approvals); err != nil {
+	if err := r.terms.AddFromFile(terms.Statement, terms.Approvals); err != nil {
 		return fmt.Errorf("%w: they name another join key or other machines: %w", errOtherStatement, err)
 	}
 	return nil
@@ -50,8 +51,8 @@ func (r *recoverySignatures) addFromFile(theirs node.RecoveryApprovals, ours *ap
 func (r *recoverySignatures) sign(key ed25519.PrivateKey) error {
 	return errors.Join(
 		r.statement.Add(api.Approve(r.statement.Message, key)...),
-		r.nodePolicy.sign(key),
-		r.terms.sign(key),
+		r.nodePolicy.Sign(key),
+		r.terms.Sign(key),
 	)
 }
 
@@ -72,9 +73,9 @@ func (r *recoverySignatures) toApprovals() node.RecoveryApprovals {
 func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedReport, raw []byte, view *statementView) (err error) {
 	operators := verified.operatorsOf(verified.report.Archive(view.Statement.Source.ServerID))
 	signed := recoverySignatures{
-		statement:  signatures{Operators: operators, Message: raw},
-		nodePolicy: newCompanionSignatures(operators, view.policyStatement),
-		terms:      newCompanionSignatures(operators, view.rawTerms),
+		statement:  cluster.Signatures{Operators: operators, Message: raw},
+		nodePolicy: cluster.NewCompanionSignatures(operators, view.policyStatement),
+		terms:      cluster.NewCompanionSignatures(operators, view.rawTerms),
 	}
 	for _, name := range f.with {
 		var theirs node.RecoveryApprovals
@@ -97,16 +98,16 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedRep
 
 	view.Approved = signed.statement.Keys()
 	approvals := signed.toApprovals()
-	out := responseFile{
-		document:    f.report,
-		awaitedName: node.RecoveryApprovalsFile,
-		out:         f.out,
-		got:         len(approvals.Approvals),
-		needed:      view.Needed,
-		unit:        "approvals",
-		nextPerson:  "operator",
+	out := cluster.ResponseFile{
+		Document:    f.report,
+		AwaitedName: node.RecoveryApprovalsFile,
+		Out:         f.out,
+		Got:         len(approvals.Approvals),
+		Needed:      view.Needed,
+		Unit:        "approvals",
+		NextPerson:  "operator",
 	}
-	view.Out, err = out.write(approvals)
+	view.Out, err = out.Write(approvals)
 	return err
 }
 
@@ -119,7 +120,7 @@ func (f *recoverApproveFlags) readKeyAndRecordEpoch(
 	if keyFile == "-" {
 		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
 	}
-	key, err := readKeyOfOperator(s, keyFile, operators, "cluster")
+	key, err := cluster.ReadKeyOfOperator(s, keyFile, operators, "cluster")
 	if err != nil {
 		return nil, err
 	}

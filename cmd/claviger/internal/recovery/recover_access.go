@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
@@ -13,47 +14,47 @@ import (
 // admitOtherOperators sends the management keys of cluster.yaml to the new machines of a recovery. Such a machine knows only
 // the key that has claimed it, so an operator with a key of their own could not continue. A failure is only a warning, because
 // a recovery must not depend on the management port.
-func (r *recoveryRun) admitOtherOperators(ctx context.Context, disks map[*folderNode]diskCopy) {
-	machines := []*folderNode{r.target}
-	for _, n := range r.nodes {
+func (r *recoveryRun) admitOtherOperators(ctx context.Context, disks map[*cluster.FolderNode]cluster.DiskCopy) {
+	machines := []*cluster.FolderNode{r.target}
+	for _, n := range r.Nodes {
 		if _, isWaiting := disks[n]; isWaiting && n != r.target {
 			machines = append(machines, n)
 		}
 	}
 	for _, n := range machines {
 		if err := r.sendAccess(ctx, n); err != nil {
-			r.streams.Notice(fmt.Sprintf("warning: node %s may accept only your management key, so the next operator may need a copy of it: %v",
-				n.config.Slot, err))
+			r.Streams.Notice(fmt.Sprintf("warning: node %s may accept only your management key, so the next operator may need a copy of it: %v",
+				n.Config.Slot, err))
 		}
 	}
 }
 
 // sendAccess sends the management keys to an attested machine, if cluster.yaml lists another admin. A node that has a list keeps
 // it, because the folder may be older than a revocation. 'cluster apply' shows the difference before it changes that list.
-func (r *recoveryRun) sendAccess(ctx context.Context, n *folderNode) error {
-	if r.spec == nil {
+func (r *recoveryRun) sendAccess(ctx context.Context, n *cluster.FolderNode) error {
+	if r.Spec == nil {
 		return nil
 	}
-	access, err := r.spec.Grants()
+	access, err := r.Spec.Grants()
 	if err != nil {
 		return err
 	}
-	ownKey := fmt.Sprintf("%x", r.key.Leaf.PublicKey)
+	ownKey := fmt.Sprintf("%x", r.Key.Leaf.PublicKey)
 	isOtherAdmin := func(g manageapi.Grant) bool { return g.Role == manageapi.Admin && g.Key.String() != ownKey }
 	if !slices.ContainsFunc(access, isOtherAdmin) {
 		return nil
 	}
 
-	management := r.managementOf(n)
+	management := r.ManagementOf(n)
 	status, err := management.Probe(ctx)
 	if err != nil {
 		return err
 	}
-	isSpare := !slices.ContainsFunc(r.nodes, func(member *folderNode) bool { return member.address == n.address })
+	isSpare := !slices.ContainsFunc(r.Nodes, func(member *cluster.FolderNode) bool { return member.Address == n.Address })
 	if len(status.Access) > 0 && !isSpare { // apply never updates the list of a spare machine
 		return nil
 	}
-	r.streams.Notice(fmt.Sprintf("node %s gets %s", n.config.Slot, strings.Join(describeAccess(access), "\n")))
+	r.Streams.Notice(fmt.Sprintf("node %s gets %s", n.Config.Slot, strings.Join(describeAccess(access), "\n")))
 	return management.Stage(ctx, manageapi.Stage{Files: map[string][]byte{manageapi.AccessFile: access.Marshal()}})
 }
 

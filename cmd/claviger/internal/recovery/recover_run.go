@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -31,14 +32,14 @@ import (
 // recoveryRun is one run of 'recover run'. It transfers the files of a recovery between the cluster folder and the setup
 // endpoint of the recovering node.
 type recoveryRun struct {
-	clusterFolder
+	cluster.Folder
 	on, from                     string
 	survivors, without, receipts []string
 	rehearse, again, withShares  bool
 	section                      kdsd.Recovery // the recovery section that is appended to the target's configuration
 
-	target    *folderNode      // the node that runs the recovering enclave
-	documents manageapi.Folder // local directory for the enclave's request and report, and for the operators' responses
+	target    *cluster.FolderNode // the node that runs the recovering enclave
+	documents manageapi.Folder    // local directory for the enclave's request and report, and for the operators' responses
 
 	snapshot        *snapshot.File // nil until 'cluster restore' has read one
 	snapshotSources []copySource   // the folders of a snapshot that 'cluster restore' has unpacked
@@ -46,9 +47,6 @@ type recoveryRun struct {
 }
 
 var errSnapshotLosesWrites = cli.Usagef("this recovery starts from a snapshot, so all later writes are lost; sign with --accept-lost-entries")
-
-// isFromSnapshot reports whether the cluster folder dir was unpacked from a snapshot, instead of being the operators' own.
-func isFromSnapshot(dir string) bool { return manageapi.Folder(dir).Has(snapshot.Marker) }
 
 // folderOfDocument returns the cluster folder DIR for a document that 'recover run' has saved in DIR/recovery.
 func folderOfDocument(document string) string { return filepath.Join(filepath.Dir(document), "..") }
@@ -83,7 +81,7 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 				if err := cli.Unused(cmd, "with --from: it reads only the snapshot", "survivor", "without", "with-shares"); err != nil {
 					return err
 				}
-				if err := snapshot.Restore(s, r.from, args[0], NewKey); err != nil {
+				if err := snapshot.Restore(s, r.from, args[0], cluster.NewKey); err != nil {
 					return err
 				}
 			}
@@ -93,7 +91,7 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 			return r.run(cmd.Context())
 		},
 	}
-	r.registerOrderFlags(cmd)
+	r.RegisterOrderFlags(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&r.on, "on", "", "`slot` of the node that recovers; for a rehearsal also the address of a spare machine")
 	flags.BoolVar(&r.rehearse, "rehearse", false, "test the shares and archives without recovering")
@@ -110,19 +108,19 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 // openWithSpec opens the cluster folder. Except in a rehearsal, it updates the node.yaml files, which 'cluster apply' does
 // only while the cluster has a quorum.
 func (r *recoveryRun) openWithSpec(s *cli.Streams, dir string) error {
-	if err := r.open(s, dir); err != nil {
+	if err := r.Open(s, dir); err != nil {
 		return err
 	}
-	r.documents = manageapi.Folder(filepath.Join(r.dir, "recovery"))
+	r.documents = manageapi.Folder(filepath.Join(r.Dir, "recovery"))
 	if r.rehearse {
 		return nil
 	}
-	return r.writeNodes()
+	return r.WriteNodes()
 }
 
 // run advances the recovery or rehearsal until the enclave needs the operators again, and prints the next step.
 func (r *recoveryRun) run(ctx context.Context) error {
-	file, err := clusterfile.Read(r.clusterFile())
+	file, err := clusterfile.Read(r.ClusterFile())
 	if err != nil {
 		return err
 	}
@@ -141,7 +139,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		return err
 	}
 
-	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
+	s, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.NeedsOperators)
 	if err != nil {
 		return err
 	}
@@ -156,19 +154,19 @@ func (r *recoveryRun) run(ctx context.Context) error {
 	case s.State == wanted:
 		return r.fetchDocument(ctx, s)
 	}
-	return r.target.statusError(s)
+	return r.target.StatusError(s)
 }
 
 // addNewAddresses adds the addresses of new machines to the cluster file. It warns about guests before the recovery begins, while
 // the operators can still give the old addresses to those machines.
 func (r *recoveryRun) addNewAddresses(file *clusterfile.File) error {
 	unused := slices.DeleteFunc(slices.Clone(file.Endpoints), func(address string) bool {
-		return slices.ContainsFunc(r.nodes, func(n *folderNode) bool { return n.address == address })
+		return slices.ContainsFunc(r.Nodes, func(n *cluster.FolderNode) bool { return n.Address == address })
 	})
 	if len(unused) > 0 && !r.rehearse {
-		r.streams.Notice(fmt.Sprintf("WARNING: this recovery has no node at %s. %s", strings.Join(unused, ", "), clusterspec.GuestsKeepAddresses))
+		r.Streams.Notice(fmt.Sprintf("WARNING: this recovery has no node at %s. %s", strings.Join(unused, ", "), clusterspec.GuestsKeepAddresses))
 	}
-	return addEndpoints(&r.clusterFolder, file)
+	return cluster.AddEndpoints(&r.Folder, file)
 }
 
 // advanceTarget starts the target's enclave in the wanted state. If that enclave is already running, it uploads the
@@ -193,10 +191,10 @@ func (r *recoveryRun) advanceTarget(ctx context.Context, wanted manageapi.State)
 // node. A real recovery may need the root secrets in that node's memory.
 func (r *recoveryRun) awaitTarget(ctx context.Context) (*manageapi.Status, error) {
 	if r.rehearse {
-		return r.awaitRestart(ctx, r.target)
+		return r.AwaitRestart(ctx, r.target)
 	}
-	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
-	if errors.Is(err, errServing) {
+	s, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.AnyStatus)
+	if errors.Is(err, cluster.ErrServing) {
 		return nil, fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
 	}
 	return s, err
@@ -205,22 +203,22 @@ func (r *recoveryRun) awaitTarget(ctx context.Context) (*manageapi.Status, error
 // endSharesRehearsal prints the result of a rehearsal that has tested only the shares. It attests the node and fetches
 // the status again, because anybody on the network path could have forged the status that run has seen.
 func (r *recoveryRun) endSharesRehearsal(ctx context.Context, file *clusterfile.File) error {
-	if err := r.verifyNode(ctx, r.target); err != nil {
+	if err := r.VerifyNode(ctx, r.target); err != nil {
 		return err
 	}
-	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
+	s, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.AnyStatus)
 	if err != nil || s.Rehearsed != file.ClusterID {
 		return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
 	}
 	const text = "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
 		"Take a snapshot, and rehearse with it on a spare machine: see 'claviger cluster restore --help'."
-	return r.printProgress(progress{State: "rehearsed", ClusterID: file.ClusterID, text: text})
+	return r.PrintProgress(cluster.Progress{State: "rehearsed", ClusterID: file.ClusterID, Text: text})
 }
 
 // chooseTarget sets r.target to the node of --on. In a rehearsal, --on may also be the address of a spare machine.
 func (r *recoveryRun) chooseTarget() (err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
-		if _, err := r.nodeInSlot(slot); err != nil {
+		if _, err := r.NodeInSlot(slot); err != nil {
 			return err
 		}
 		if slot == r.on {
@@ -230,7 +228,7 @@ func (r *recoveryRun) chooseTarget() (err error) {
 	if r.on == "" {
 		return cli.Usagef("--on is missing; specify the slot of a node that is waiting in setup mode")
 	}
-	r.target, err = r.nodeInSlot(r.on)
+	r.target, err = r.NodeInSlot(r.on)
 	if err != nil && r.rehearse {
 		r.target, err = r.newSpareNode(r.on)
 	}
@@ -239,25 +237,25 @@ func (r *recoveryRun) chooseTarget() (err error) {
 
 // newSpareNode configures a spare machine for a rehearsal. The configuration lists no peers, so the machine never joins
 // the cluster.
-func (r *recoveryRun) newSpareNode(address string) (*folderNode, error) {
-	if _, _, err := parseNodeAddress(address); err != nil {
+func (r *recoveryRun) newSpareNode(address string) (*cluster.FolderNode, error) {
+	if _, _, err := cluster.ParseNodeAddress(address); err != nil {
 		return nil, err
 	}
-	spec, err := r.deriveSpec()
+	spec, err := r.DeriveSpec()
 	if err != nil {
 		return nil, err
 	}
 	spec.Nodes = map[string]string{"spare": address}
 	spec.Moves = 0
 	maps.DeleteFunc(spec.Settings, func(key string, _ any) bool { return key != "collateral" })
-	return r.parseNode("", spec.NodeConfig("spare", withoutGenesis))
+	return r.ParseNode("", spec.NodeConfig("spare", cluster.WithoutGenesis))
 }
 
 // startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the given state, which is
 // Recovering or Rehearsing.
 func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) error {
 	// Stop whatever the target is running, so that it waits for the files.
-	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
+	if err := r.SendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
 	}
 	disks, err := r.copyDisks(ctx)
@@ -268,25 +266,25 @@ func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) 
 		return err
 	}
 	if !r.rehearse && len(r.survivors) == 0 && len(r.diskArchives) == 0 {
-		r.streams.Notice("this recovery reads no archive from a node, only the copies in " + r.dir + ". Later writes are lost: sign with --accept-lost-entries")
+		r.Streams.Notice("this recovery reads no archive from a node, only the copies in " + r.Dir + ". Later writes are lost: sign with --accept-lost-entries")
 	}
 	section, err := r.saveSection()
 	if err != nil {
 		return err
 	}
-	return r.sendOrder(ctx, r.target, start, section)
+	return r.SendOrder(ctx, r.target, start, section)
 }
 
 // copyDisks downloads the files of all nodes that wait in setup mode. It also adds the survivors to the recovery section.
-func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, error) {
-	disks := map[*folderNode]diskCopy{}
-	for _, n := range r.nodes {
-		slot := n.config.Slot
+func (r *recoveryRun) copyDisks(ctx context.Context) (map[*cluster.FolderNode]cluster.DiskCopy, error) {
+	disks := map[*cluster.FolderNode]cluster.DiskCopy{}
+	for _, n := range r.Nodes {
+		slot := n.Config.Slot
 		if slices.Contains(r.survivors, slot) {
-			r.section.Survivors = append(r.section.Survivors, n.config.Advertise.Peer)
+			r.section.Survivors = append(r.section.Survivors, n.Config.Advertise.Peer)
 			continue
 		}
-		if r.rehearse || isFromSnapshot(r.dir) || slices.Contains(r.without, slot) {
+		if r.rehearse || cluster.IsFromSnapshot(r.Dir) || slices.Contains(r.without, slot) {
 			continue
 		}
 		disk, err := r.copyAnyDisk(ctx, n)
@@ -301,27 +299,27 @@ func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, 
 
 // copyAnyDisk downloads a node's files. The node may run any build, because the recovering enclave authenticates the
 // archives itself.
-func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy, error) {
+func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *cluster.FolderNode) (cluster.DiskCopy, error) {
 	if n == r.target {
-		return r.copyDisk(ctx, n, r.archivesPerNode())
+		return r.CopyDisk(ctx, n, r.archivesPerNode())
 	}
-	view, err := r.attestMachine(ctx, r.streams, n.machineClient, withoutKernelHashes, nil)
+	view, err := r.AttestMachine(ctx, r.Streams, n.MachineClient, cluster.WithoutKernelHashes, nil)
 	if err != nil {
-		return diskCopy{}, err
+		return cluster.DiskCopy{}, err
 	}
 	if !view.Status.Yours { // a new machine lists its files only after an order has claimed it
-		if err := r.sendOrder(ctx, n, manageapi.Waiting, nil); err != nil {
-			return diskCopy{}, err
+		if err := r.SendOrder(ctx, n, manageapi.Waiting, nil); err != nil {
+			return cluster.DiskCopy{}, err
 		}
 	}
-	return r.copyDisk(ctx, n, r.archivesPerNode())
+	return r.CopyDisk(ctx, n, r.archivesPerNode())
 }
 
 // uploadAll sends the management keys, and uploads the receipts, archives, wrapped roots and final checkpoints to the target.
-func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start manageapi.State) error {
+func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*cluster.FolderNode]cluster.DiskCopy, start manageapi.State) error {
 	r.admitOtherOperators(ctx, disks)
 	// Stop the target again. It may have started to join in the meantime, and a healthy cluster would admit it.
-	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
+	stopErr := r.SendOrder(ctx, r.target, manageapi.Waiting, nil)
 	receiptsErr := r.uploadReceipts(ctx)
 	if err := errors.Join(stopErr, receiptsErr); err != nil {
 		return err
@@ -334,7 +332,7 @@ func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskC
 	if r.rehearse {
 		return nil
 	}
-	for _, n := range r.nodes {
+	for _, n := range r.Nodes {
 		if err := r.uploadSetAside(ctx, n); err != nil {
 			return err
 		}
@@ -360,7 +358,7 @@ func (r *recoveryRun) saveSection() ([]byte, error) {
 		return section, nil
 	}
 	// 'cluster apply' reads this copy, so that it does not mistake the section for a changed setting.
-	return section, clusterspec.Write(r.dir, clusterspec.RecoverySectionFile, section)
+	return section, clusterspec.Write(r.Dir, clusterspec.RecoverySectionFile, section)
 }
 
 // removeDocuments deletes the enclave's request and report, and the operators' responses, from r.documents.
@@ -391,7 +389,7 @@ func (r *recoveryRun) uploadResponse(ctx context.Context, awaited string) error 
 	}
 
 	local := r.documentPath(awaited)
-	raw, err := r.streams.ReadText(local, node.MaxRecoveryFile)
+	raw, err := r.Streams.ReadText(local, node.MaxRecoveryFile)
 	if err != nil {
 		return fmt.Errorf("%s: %w", local, err)
 	}
@@ -399,12 +397,12 @@ func (r *recoveryRun) uploadResponse(ctx context.Context, awaited string) error 
 	if err := api.DecodeJSON(raw, node.MaxRecoveryFile, response); err != nil {
 		return fmt.Errorf("%s: %w", local, err)
 	}
-	if signed, ok := response.(*node.RecoveryApprovals); ok && isFromSnapshot(r.dir) {
+	if signed, ok := response.(*node.RecoveryApprovals); ok && cluster.IsFromSnapshot(r.Dir) {
 		if st, err := api.ParseRecovery(signed.Statement); err == nil && !st.AcceptsEntries() {
 			return fmt.Errorf("%s: %w, and with the next --epoch", local, errSnapshotLosesWrites)
 		}
 	}
-	return r.target.putFile(ctx, manageapi.RecoveryDir+awaited, bytes.NewReader(raw), int64(len(raw)))
+	return r.target.PutFile(ctx, manageapi.RecoveryDir+awaited, bytes.NewReader(raw), int64(len(raw)))
 }
 
 // fetchDocument downloads the request or report that the operators must answer next, and prints their next command.
@@ -423,7 +421,7 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) er
 		return err
 	}
 	if s.Problem != "" {
-		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.statusError(s), awaited, local)
+		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.StatusError(s), awaited, local)
 	}
 
 	signsNext := name == node.RecoveryReportFile
@@ -431,7 +429,7 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) er
 	text := fmt.Sprintf(
 		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.",
 		awaited, command, remedy.Path(local)+hint)
-	return r.printProgress(progress{State: awaited, Files: []string{local}, text: text})
+	return r.PrintProgress(cluster.Progress{State: awaited, Files: []string{local}, Text: text})
 }
 
 // nextCommandHint returns the text to print after the operators' next command: a further flag, or advice on which flags
@@ -439,22 +437,22 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) er
 //
 // The hint never suggests the node policy file of a snapshot, because an attacker who stores the snapshot can replace it.
 func (r *recoveryRun) nextCommandHint(signsNext bool) string {
-	if !isFromSnapshot(r.dir) {
-		if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
-			return " --node-policy " + remedy.Path(filepath.Join(r.dir, clusterspec.PolicyFile))
+	if !cluster.IsFromSnapshot(r.Dir) {
+		if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterspec.PolicyFile) {
+			return " --node-policy " + remedy.Path(filepath.Join(r.Dir, clusterspec.PolicyFile))
 		}
 		return ""
 	}
 
-	text := "\n\nAdd --cluster-id and --node-policy from your own cluster folder. Do not take them from " + remedy.Path(r.dir) +
+	text := "\n\nAdd --cluster-id and --node-policy from your own cluster folder. Do not take them from " + remedy.Path(r.Dir) +
 		": anyone with write access to the snapshot can change those files."
 	if !signsNext {
 		return text
 	}
 	text += "\n\nWrites after the snapshot are lost, so 'recover approve' needs: --accept-lost-entries"
 	// A join key file has the same format as an operator's key file.
-	joinKeyPath := filepath.Join(string(r.target.folder), manageapi.JoinKeyFile)
-	if joinKey, err := ReadOperator(r.streams, joinKeyPath); err == nil {
+	joinKeyPath := filepath.Join(string(r.target.Folder), manageapi.JoinKeyFile)
+	if joinKey, err := cluster.ReadOperator(r.Streams, joinKeyPath); err == nil {
 		text += fmt.Sprintf(" --moves-by %x --moves-allow %d", joinKey.Public(), clusterspec.DefaultMoves)
 	}
 	return text
@@ -462,7 +460,7 @@ func (r *recoveryRun) nextCommandHint(signsNext bool) string {
 
 // downloadDocument saves a document of the enclave in r.documents, and returns its path.
 func (r *recoveryRun) downloadDocument(ctx context.Context, name string) (string, error) {
-	raw, err := r.target.readFile(ctx, manageapi.RecoveryDir+name)
+	raw, err := r.target.ReadFile(ctx, manageapi.RecoveryDir+name)
 	if err != nil {
 		return "", err
 	}
@@ -476,21 +474,21 @@ func (r *recoveryRun) documentPath(name string) string {
 // releaseTarget downloads the wrapped roots and the archive of the new epoch, and then allows the node to serve. It returns
 // the list of the node's files.
 func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]manageapi.Entry, error) {
-	if _, err := r.attestMachine(ctx, r.streams, r.target.machineClient, withoutKernelHashes, nil); err != nil {
+	if _, err := r.AttestMachine(ctx, r.Streams, r.target.MachineClient, cluster.WithoutKernelHashes, nil); err != nil {
 		return nil, err
 	}
-	list, err := r.collectFiles(ctx, r.target, r.archivesPerNode())
+	list, err := r.CollectFiles(ctx, r.target, r.archivesPerNode())
 	if err != nil {
 		return nil, err
 	}
 	const maxArchives = 1 // only the newest archive, which is that of the new epoch
-	newest, _ := filesToKeep(list, nil, maxArchives)
-	keepErr := r.target.keepCollected(r.dir, newest)
-	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker) // from now on, isFromSnapshot is false for this folder
+	newest, _ := cluster.FilesToKeep(list, nil, maxArchives)
+	keepErr := r.target.KeepCollected(r.Dir, newest)
+	unmarkErr := manageapi.Folder(r.Dir).Remove(snapshot.Marker) // from now on, IsFromSnapshot is false for this folder
 	if err := errors.Join(keepErr, unmarkErr); err != nil {
 		return nil, err
 	}
-	return list, r.target.allowServing(ctx, file)
+	return list, r.target.AllowServing(ctx, file)
 }
 
 // finishRecovery lets the target serve the new epoch, and waits until it answers.
@@ -499,12 +497,12 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 	if err != nil {
 		return err
 	}
-	cluster := &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}
+	flags := &connect.Flags{Streams: r.Streams, Cluster: r.ClusterFile(), Sim: r.Sim, Timeout: r.Timeout}
 	const voters = 1 // the target alone; the other nodes join later
-	if err := clusterstatus.AwaitVoters(ctx, cluster, voters); err != nil {
+	if err := clusterstatus.AwaitVoters(ctx, flags, voters); err != nil {
 		return err
 	}
 	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
-		"Run '" + r.folderCommand("apply") + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
-	return r.printProgress(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFilePaths(list), text: text})
+		"Run '" + r.FolderCommand("apply") + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
+	return r.PrintProgress(cluster.Progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.KeyFilePaths(list), Text: text})
 }

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"crypto/sha256"
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
@@ -181,7 +182,7 @@ func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.Ar
 			old[firstLost].ServerID, old[firstLost].Slot)
 	case !hasLostServer && f.acceptLostServers:
 		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
-	case !f.acceptLostEntries && isFromSnapshot(folderOfDocument(f.report)):
+	case !f.acceptLostEntries && cluster.IsFromSnapshot(folderOfDocument(f.report)):
 		return errSnapshotLosesWrites
 	case source.Leaves != "" && !f.acceptLostEntries: // Leaves describes the entries that are lost with this source
 		return cli.Usagef("%s; choose another --source, or pass --accept-lost-entries to accept the loss of the writes that the source lacks", source.Leaves)

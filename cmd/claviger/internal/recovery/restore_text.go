@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"errors"
@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -26,7 +27,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	table.Add("cluster", "%q, id %s", st.verified.manifest.Name, statement.ClusterID)
 	table.Add("continues", "epoch %d after %s, from %s",
 		st.history.Epoch, cli.Count(st.history.LogSize, "transparency log record"), r.describeOrigin(st.history))
-	table.Add("new epoch", "%d, beginning on node %s", statement.Epoch, r.target.config.Slot)
+	table.Add("new epoch", "%d, beginning on node %s", statement.Epoch, r.target.Config.Slot)
 	for _, line := range describeFates(st.verified.report, statement) {
 		table.Add("old nodes", "%s", line)
 	}
@@ -36,7 +37,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 		table.Add("rollback", "%s", r.describeRollbackCheck(st.proof))
 	}
 	table.List("MAY RETURN", st.view.MayReturn)
-	if access, err := r.spec.Grants(); err == nil { // 'cluster apply' reports an invalid list
+	if access, err := r.Spec.Grants(); err == nil { // 'cluster apply' reports an invalid list
 		table.List("access", describeAccess(access))
 	}
 	if st.view.Admits != nil {
@@ -74,7 +75,7 @@ func (r *restorer) describeOrigin(a *node.ArchiveReport) string {
 		return "the memory of node " + a.Slot
 	case r.isFromDisk(a):
 		return "the disk of node " + a.Slot
-	case isSnapshotCopy(a) || isFromSnapshot(r.dir):
+	case isSnapshotCopy(a) || cluster.IsFromSnapshot(r.Dir):
 		return "the snapshot"
 	}
 	return "an archive in the cluster folder"
@@ -150,13 +151,13 @@ func joinSorted(list []string) string {
 // warnOfSource prints warnings if the restore may continue from another history than the operator expects.
 func (r *restorer) warnOfSource(st *restoreStatement) {
 	if err := unreadableArchives(st.verified.report); err != nil {
-		r.streams.Notice("warning: " + err.Error())
+		r.Streams.Notice("warning: " + err.Error())
 	}
 	if a := snapshotHistory(st.verified.report); a != nil && a.Epoch < st.history.Epoch {
 		situation := fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.",
 			a.Epoch, st.history.Epoch)
 		advice := fmt.Sprintf("To continue the snapshot instead, and lose what epoch %d has recorded, add --source %.16s", st.history.Epoch, a.ServerID)
-		r.streams.Notice(situation + "\n" + advice)
+		r.Streams.Notice(situation + "\n" + advice)
 	}
 }
 
@@ -166,7 +167,7 @@ func unreadableArchives(report *node.RecoveryReport) error {
 	var all error
 	for _, a := range report.Archives {
 		if a.Problem != "" && !isWrappedRoots(a) && historyOf(report, a.Path) == nil {
-			all = errors.Join(all, fmt.Errorf("%s was not read: %s", quoteUntrusted(a.Path), quoteUntrusted(a.Problem)))
+			all = errors.Join(all, fmt.Errorf("%s was not read: %s", cluster.QuoteUntrusted(a.Path), cluster.QuoteUntrusted(a.Problem)))
 		}
 	}
 	return all

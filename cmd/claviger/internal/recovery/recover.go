@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"cmp"
@@ -11,18 +11,19 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
 
-func clusterRecoverCommand(s *cli.Streams) *cobra.Command {
+// Command returns 'claviger cluster recover'.
+func Command(s *cli.Streams) *cobra.Command {
 	cmd := cli.Group("recover", "Run the single steps of a recovery",
 		connect.WithFolderDefault(s, recoverRunCommand(s)), recoverReturnCommand(s), recoverInspectCommand(s), recoverApproveCommand(s))
 	cmd.Long = `These are the single steps of a recovery, for special cases. 'claviger cluster restore' does all of them.
@@ -76,44 +77,26 @@ func (f *recoverFlags) register(flags *pflag.FlagSet) {
 // admittedConstraints returns the constraints of --admit. It checks them like any new line of the node policy, because
 // they will be added to it, and because the enclaves that satisfy them receive recovery shares.
 func (f *recoverFlags) admittedConstraints() ([]string, error) {
-	lines, err := nodeConstraints("--admit", f.admit)
+	lines, err := cluster.NodeConstraints("--admit", f.admit)
 	if err != nil {
 		return nil, err
 	}
 	for _, line := range lines {
-		if err := checkNewConstraint(line); err != nil {
+		if err := cluster.CheckNewConstraint(line); err != nil {
 			return nil, err
 		}
 	}
 	return lines, nil
 }
 
-// nodePolicy returns the constraints of --constraint in canonical form, or nil if the flag was not given.
+// NodePolicy returns the constraints of --constraint in canonical form, or nil if the flag was not given.
 func (f *recoverFlags) nodePolicy() ([]string, error) {
-	return nodeConstraints("--constraint", f.constraints)
-}
-
-// nodeConstraints parses constraints for a node policy, and returns them in canonical form. The flag name is for error
-// messages.
-func nodeConstraints(flag string, texts []string) ([]string, error) {
-	var list []string
-	for _, text := range texts {
-		c, err := userinput.ParseConstraint(flag, text)
-		if err != nil {
-			return nil, err
-		}
-		if _, governed := c.Governed(); governed || c.Insecure() {
-			return nil, cli.Usagef(
-				"%s %q cannot be used in a node policy: it must identify code and exclude debug enclaves, whose host can read their memory", flag, text)
-		}
-		list = append(list, c.String())
-	}
-	return list, nil
+	return cluster.NodeConstraints("--constraint", f.constraints)
 }
 
 // checkCluster returns an error if id, which was read from file, differs from --cluster-id.
 func (f *recoverFlags) checkCluster(file string, id api.ID) error {
-	same, err := matchesClusterID(f.clusterID, id)
+	same, err := cluster.MatchesClusterID(f.clusterID, id)
 	if err != nil {
 		return err
 	}
@@ -121,20 +104,6 @@ func (f *recoverFlags) checkCluster(file string, id api.ID) error {
 		return fmt.Errorf("%s belongs to cluster %s, not yours: somebody has put another file here", file, id)
 	}
 	return nil
-}
-
-// matchesClusterID reports whether the value of --cluster-id equals id. An empty value matches every cluster. It does not
-// accept a prefix, because a host could bootstrap clusters until two ids share one, and then swap their files.
-func matchesClusterID(clusterID string, id api.ID) (bool, error) {
-	if clusterID == "" {
-		return true, nil
-	}
-	want, err := api.ParseID(clusterID)
-	if err != nil {
-		hexDigits := 2 * len(id)
-		return false, cli.Usagef("--cluster-id %s: write all %d digits of the id that you have read, in lower case", clusterID, hexDigits)
-	}
-	return want == id, nil
 }
 
 func recoverInspectCommand(s *cli.Streams) *cobra.Command {

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
@@ -36,10 +36,10 @@ func (r *restorer) signStatement(ctx context.Context) error {
 		return err
 	}
 	r.showStatement(st)
-	if err := st.view.checkRootsStaySafe(r.streams, r.ignoreJournal); err != nil {
+	if err := st.view.checkRootsStaySafe(r.Streams, r.ignoreJournal); err != nil {
 		return err
 	}
-	if err := st.checkAbandonedRoot(r.streams, st.verified, st.view.Statement, r.commandToStartAgain()); err != nil {
+	if err := st.checkAbandonedRoot(r.Streams, st.verified, st.view.Statement, r.commandToStartAgain()); err != nil {
 		return err
 	}
 	if len(r.operatorKeys) == 0 {
@@ -56,7 +56,7 @@ func (r *restorer) signStatement(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := st.signAndWrite(r.streams, st.verified, st.raw, st.view); err != nil {
+	if err := st.signAndWrite(r.Streams, st.verified, st.raw, st.view); err != nil {
 		return err
 	}
 	if err := clusterspec.MakeMergeable(string(r.documents), pendingApprovalsFile); err != nil {
@@ -81,7 +81,7 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 		return nil, err
 	}
 	if err := r.checkSnapshotReached(st.verified.report); err != nil {
-		r.streams.Notice("warning: " + err.Error()) // no refusal, because nothing better may be left
+		r.Streams.Notice("warning: " + err.Error()) // no refusal, because nothing better may be left
 	}
 	pending, err := r.readPending(st.verified)
 	if err != nil {
@@ -106,8 +106,8 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 		st.lossReason = "another operator has declared the nodes' disks outdated"
 	}
 	st.acceptLostEntries = st.lossReason != ""
-	if r.spec.Moves > 0 && r.record.JoinKey != "" {
-		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
+	if r.Spec.Moves > 0 && r.record.JoinKey != "" {
+		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.Spec.Moves}
 	}
 	if st.proof.folderIsLater(st.history) { // for example, the history predates an upgrade of the nodes
 		st.currentPolicy = st.proof.folderPolicy.Constraints
@@ -131,14 +131,14 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	if err != nil {
 		return nil, err
 	}
-	st.verified, err = st.openReport(r.streams, st.report)
+	st.verified, err = st.openReport(r.Streams, st.report)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := r.confirmByJournals(r.streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
+	if _, err := r.confirmByJournals(r.Streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
-	st.proof, err = readProof(r.streams, st.verified, filepath.Join(r.dir, clusterspec.PolicyFile), &r.ownerFlags, r.journals)
+	st.proof, err = readProof(r.Streams, st.verified, filepath.Join(r.Dir, clusterspec.PolicyFile), &r.ownerFlags, r.journals)
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func (r *restorer) readApprovals(name string) (*signedApprovals, error) {
 		return nil, nil
 	}
 	var signed signedApprovals
-	err := readJSON(r.streams, r.documentPath(name), &signed.RecoveryApprovals)
+	err := readJSON(r.Streams, r.documentPath(name), &signed.RecoveryApprovals)
 	if err != nil {
 		return nil, err
 	}
@@ -224,7 +224,7 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return laterState
 	case !quorumWasRead && !stoppedAsPlanned:
 		return fmt.Sprintf("only %d of %d nodes are left, and the others may have had later entries", current, slots)
-	case r.spec.HasRelaxedFsync() && !stoppedAsPlanned: // an archive does not say which release has written it
+	case r.Spec.HasRelaxedFsync() && !stoppedAsPlanned: // an archive does not say which release has written it
 		return "cluster.yaml has 'fsync: relaxed', with which nodes up to release 0.12.0 kept entries only in memory"
 	}
 	return ""
@@ -275,7 +275,7 @@ func (r *restorer) isFromDisk(a *node.ArchiveReport) bool {
 // only once. So if the statement differs from one that was already signed for that epoch, it must use the next epoch, and
 // the earlier signers must sign again.
 func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) error {
-	remembered, err := rememberedEpochs(r.streams, r.operatorKeys, r.file.ClusterID)
+	remembered, err := rememberedEpochs(r.Streams, r.operatorKeys, r.file.ClusterID)
 	if err != nil {
 		return err
 	}
@@ -295,7 +295,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 	for _, earlier := range remembered {
 		st.epoch = max(st.epoch, earlier.Epoch)
 	}
-	st.view, st.raw, err = st.prepareStatement(r.streams, st.verified)
+	st.view, st.raw, err = st.prepareStatement(r.Streams, st.verified)
 	if err != nil {
 		return err
 	}
@@ -304,7 +304,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 	})
 	if isTaken {
 		st.epoch++
-		st.view, st.raw, err = st.prepareStatement(r.streams, st.verified)
+		st.view, st.raw, err = st.prepareStatement(r.Streams, st.verified)
 		if err != nil {
 			return err
 		}
@@ -317,7 +317,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 		st.with = []string{r.documentPath(pendingApprovalsFile)}
 	} else {
 		difference := describeRecoveryDifference(pending.Statement, st.view.Statement)
-		r.streams.Notice("your statement differs from the one in the folder: " + difference + ". If you sign, the earlier signers must sign again")
+		r.Streams.Notice("your statement differs from the one in the folder: " + difference + ". If you sign, the earlier signers must sign again")
 	}
 	return nil
 }

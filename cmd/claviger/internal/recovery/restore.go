@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -95,12 +96,12 @@ func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
 }
 
 func (r *restorer) registerFlags(cmd *cobra.Command) {
-	r.registerOrderFlags(cmd)
+	r.RegisterOrderFlags(cmd)
 	flags := cmd.Flags()
 	flags.StringArrayVar(&r.operatorKeys, "key", nil, "`file` with your operator key; may be repeated")
 	flags.StringArrayVar(&r.shareKeys, "share-key", nil, "`file` with the age key that decrypts your recovery share; may be repeated")
 	flags.StringArrayVar(&r.shares, "share", nil, "`file` with your share, if neither DIR nor SNAPSHOT has it, or - for the output of 'age --decrypt'")
-	flags.BoolVar(&r.confirmed, "yes", false, "declare without a question that the old nodes are destroyed, sign, and apply the plan")
+	flags.BoolVar(&r.Confirmed, "yes", false, "declare without a question that the old nodes are destroyed, sign, and apply the plan")
 	flags.StringVar(&r.sha256, "sha256", "", "`hash` that 'claviger cluster snapshot' has printed, if DIR has not recorded the snapshot")
 	flags.StringVar(&r.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed only if DIR is lost")
 	flags.BoolVar(&r.rehearse, "rehearse", false, "test the snapshot and the shares on the spare machine of --on")
@@ -119,7 +120,7 @@ func (r *restorer) registerFlags(cmd *cobra.Command) {
 }
 
 func (r *restorer) checkFlags(cmd *cobra.Command) error {
-	if r.timeout <= 0 {
+	if r.Timeout <= 0 {
 		return cli.Usagef("--timeout must be above zero")
 	}
 	if r.sha256 != "" && r.snapshotName == "" {
@@ -140,10 +141,10 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	if filepath.Base(dir) == clusterspec.File { // the operator has named cluster.yaml instead of its folder
 		dir = filepath.Dir(dir)
 	}
-	r.streams = s
-	r.dir = dir
+	r.Streams = s
+	r.Dir = dir
 	snapshot.RemoveLeftovers(filepath.Join(dir, clusterspec.SnapshotsDir))
-	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) || isFromSnapshot(dir) {
+	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) || cluster.IsFromSnapshot(dir) {
 		if err := r.makeFolderFromSnapshot(); err != nil {
 			return err
 		}
@@ -152,14 +153,14 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		if err := clusterspec.CheckNotMisnamed(dir); err != nil {
 			return err
 		}
-		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use '%s'", dir, clusterspec.File, r.folderCommand("recover run"))
+		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use '%s'", dir, clusterspec.File, r.FolderCommand("recover run"))
 	}
 
-	r.file, err = clusterfile.Read(r.clusterFile())
+	r.file, err = clusterfile.Read(r.ClusterFile())
 	if err != nil {
 		return err
 	}
-	if err := r.checkClusterID(r.clusterFile(), r.file.ClusterID); err != nil {
+	if err := r.checkClusterID(r.ClusterFile(), r.file.ClusterID); err != nil {
 		return err
 	}
 	r.manifest, err = r.file.ManifestOf()
@@ -169,13 +170,13 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 
 	if r.rehearse { // a rehearsal must change no file that a running cluster or a real restore uses
 		r.documents = manageapi.Folder(filepath.Join(dir, "recovery", "rehearsal"))
-		return r.open(s, dir)
+		return r.Open(s, dir)
 	}
 	if err := r.openWithSpec(s, dir); err != nil {
 		return err
 	}
 	// Ignore the folders of nodes that cluster.yaml no longer lists.
-	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return !n.source.Listed })
+	r.Nodes = slices.DeleteFunc(r.Nodes, func(n *cluster.FolderNode) bool { return !n.Source.Listed })
 	return r.addNewAddresses(r.file)
 }
 
@@ -214,7 +215,7 @@ func (r *restorer) openEpoch(ctx context.Context) error {
 	}
 	if status.Awaits == node.RecoveryApprovalsFile {
 		status, err = r.answerEnclave(ctx, status, r.signStatement)
-		if errors.Is(err, errServing) {
+		if errors.Is(err, cluster.ErrServing) {
 			// The node waits only briefly for its files to be collected, and is already serving. The snapshot at the end
 			// of the restore will contain those files.
 			return nil
@@ -225,7 +226,7 @@ func (r *restorer) openEpoch(ctx context.Context) error {
 	}
 	hasNewEpoch := status.State == manageapi.Holding && !status.Unfinished // Unfinished would mean a bootstrap
 	if !hasNewEpoch {
-		return r.target.statusError(status)
+		return r.target.StatusError(status)
 	}
 	_, err = r.releaseTarget(ctx, r.file)
 	return err
@@ -235,11 +236,11 @@ func (r *restorer) runRehearsal(ctx context.Context) error {
 	if err := r.chooseTarget(); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(r.spec.KeyNodes(), func(m clusterspec.Machine) bool { return m.API() == r.target.address }) {
+	if slices.ContainsFunc(r.Spec.KeyNodes(), func(m clusterspec.Machine) bool { return m.API() == r.target.Address }) {
 		return cli.Usagef("--on %s is a node of the cluster. A rehearsal needs a spare machine, so specify the address of one", r.on)
 	}
 	status, err := r.startEnclave(ctx)
-	if errors.Is(err, errServing) {
+	if errors.Is(err, cluster.ErrServing) {
 		return fmt.Errorf("%w. Leave it running, and specify the address of a spare machine with --on", err)
 	}
 	if err != nil {
@@ -252,7 +253,7 @@ func (r *restorer) runRehearsal(ctx context.Context) error {
 		}
 	}
 	if status.Awaits != node.RecoveryApprovalsFile {
-		return r.target.statusError(status)
+		return r.target.StatusError(status)
 	}
 	return r.endRehearsal(ctx, r.file)
 }
@@ -274,12 +275,12 @@ func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, 
 	if err := r.uploadResponse(ctx, awaited); err != nil {
 		return nil, err
 	}
-	status, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
+	status, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.NeedsOperators)
 	if err != nil {
 		return nil, err
 	}
 	if status.Awaits == awaited { // the uploaded file has not satisfied the enclave
-		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.statusError(status))
+		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.StatusError(status))
 	}
 	return status, nil
 }
@@ -289,27 +290,27 @@ func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, 
 func (r *restorer) evidenceFlags() recoverFlags {
 	f := recoverFlags{
 		clusterID:   r.file.ClusterID.String(),
-		constraints: r.constraints,
+		constraints: r.Constraints,
 		bundle:      r.bundle,
-		trust:       collateral.TrustOfWorld(r.sim),
+		trust:       collateral.TrustOfWorld(r.Sim),
 	}
-	if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
-		f.policyFile = filepath.Join(r.dir, clusterspec.PolicyFile)
+	if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterspec.PolicyFile) {
+		f.policyFile = filepath.Join(r.Dir, clusterspec.PolicyFile)
 	}
 	return f
 }
 
 // progressWriter returns the stream for messages during a run. With --json, standard output is reserved for the result.
 func (r *restorer) progressWriter() io.Writer {
-	if r.streams.JSON {
-		return r.streams.Err
+	if r.Streams.JSON {
+		return r.Streams.Err
 	}
-	return r.streams.Out
+	return r.Streams.Out
 }
 
 // askOperator returns an error unless the operator types yes, or has given --yes.
 func (r *restorer) askOperator(ctx context.Context, question, refusal string) error {
-	if r.confirmed || AskForYes(ctx, r.streams, question) {
+	if r.Confirmed || cluster.AskForYes(ctx, r.Streams, question) {
 		return nil
 	}
 	return errors.New(refusal + `, because the answer was not "yes". Repeat this command to answer again. In a script, add --yes`)
@@ -317,7 +318,7 @@ func (r *restorer) askOperator(ctx context.Context, question, refusal string) er
 
 // commonWords returns the part of this command that is the same for all operators.
 func (r *restorer) commonWords() []string {
-	words := []string{"claviger cluster restore", remedy.Path(r.dir)}
+	words := []string{"claviger cluster restore", remedy.Path(r.Dir)}
 	if r.snapshotName != "" {
 		words = append(words, remedy.Path(r.snapshotName))
 	}
@@ -328,11 +329,11 @@ func (r *restorer) commonWords() []string {
 	}
 	addFlag("--cluster-id", r.clusterID)
 	addFlag("--sha256", r.sha256)
-	if r.keyFile != "" {
-		addFlag("--management-key", ManagementKeyPlaceholder)
+	if r.KeyFile != "" {
+		addFlag("--management-key", cluster.ManagementKeyPlaceholder)
 	}
-	addFlag("--sim", r.sim)
-	for _, line := range r.constraints {
+	addFlag("--sim", r.Sim)
+	for _, line := range r.Constraints {
 		words = append(words, "--constraint", remedy.Word(line))
 	}
 	// The next operator must repeat --accept-lost-entries, because r.record is reset if the recovering node fails and the
@@ -368,11 +369,11 @@ func (r *restorer) awaitOperators(state, text string) error {
 		words = append(words, "--key KEY")
 	}
 	text = fmt.Sprintf("%s The next operator runs, with this folder and their own keys:\n\n  %s", text, strings.Join(words, " "))
-	if err := r.printProgress(progress{State: state, ClusterID: r.file.ClusterID, text: text}); err != nil {
+	if err := r.PrintProgress(cluster.Progress{State: state, ClusterID: r.file.ClusterID, Text: text}); err != nil {
 		return err
 	}
 	return errOtherOperators
 }
 
 // shortTimeout returns the timeout for a wait that is not essential to the restore.
-func (r *restorer) shortTimeout() time.Duration { return min(r.timeout, time.Minute) }
+func (r *restorer) shortTimeout() time.Duration { return min(r.Timeout, time.Minute) }

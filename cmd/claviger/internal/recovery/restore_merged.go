@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ func (r *restorer) joinPendingVersions(enclave api.ID) error {
 		return nil
 	}
 	name := r.documentPath(pendingApprovalsFile)
-	text, err := r.streams.ReadText(name, node.MaxRecoveryFile)
+	text, err := r.Streams.ReadText(name, node.MaxRecoveryFile)
 	if err != nil {
 		return err
 	}

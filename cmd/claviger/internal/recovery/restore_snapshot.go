@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -25,18 +26,18 @@ func (r *restorer) makeFolderFromSnapshot() error {
 	if r.snapshotName == "" || r.clusterID == "" {
 		return cli.Usagef("%s is not your own cluster folder: it has no %s, or it was made from a snapshot. Specify the folder of 'claviger cluster init'.\n"+
 			"If that is lost, give a SNAPSHOT, and --cluster-id from your own records, such as a client's configuration. Never take the id from the snapshot",
-			r.dir, manageapi.ClusterFile)
+			r.Dir, manageapi.ClusterFile)
 	}
-	if _, err := r.readSnapshot(filepath.Dir(filepath.Clean(r.dir)), r.clusterID); err != nil {
+	if _, err := r.readSnapshot(filepath.Dir(filepath.Clean(r.Dir)), r.clusterID); err != nil {
 		return err
 	}
-	return r.snapshot.MakeFolder(r.streams, r.dir, NewKey)
+	return r.snapshot.MakeFolder(r.Streams, r.Dir, cluster.NewKey)
 }
 
 // readSnapshot unpacks the snapshot into a directory below parent, and returns that directory. It refuses a snapshot of
 // another cluster, and one that does not match --sha256.
 func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err error) {
-	r.snapshot, err = snapshot.Read(r.streams, r.snapshotName, parent)
+	r.snapshot, err = snapshot.Read(r.Streams, r.snapshotName, parent)
 	if err != nil {
 		return "", err
 	}
@@ -71,7 +72,7 @@ func (r *restorer) openSnapshot() error {
 	if r.snapshotName == "" || r.snapshot != nil {
 		return nil
 	}
-	unpacked, err := r.readSnapshot(filepath.Join(r.dir, clusterspec.SnapshotsDir), r.file.ClusterID.String())
+	unpacked, err := r.readSnapshot(filepath.Join(r.Dir, clusterspec.SnapshotsDir), r.file.ClusterID.String())
 	if err != nil {
 		return err
 	}
@@ -99,7 +100,7 @@ func (r *restorer) openSnapshot() error {
 // --sha256. The enclave itself would accept any genuine history, even one that former operators have written, and would
 // add the folder's newer root secrets to it.
 func (r *restorer) checkRecords() error {
-	records, err := snapshot.ReadRecords(r.dir)
+	records, err := snapshot.ReadRecords(r.Dir)
 	if err != nil {
 		return err
 	}
@@ -108,18 +109,18 @@ func (r *restorer) checkRecords() error {
 		return cli.Usagef("%s is not listed in %s, so nothing shows that you have taken it.\n"+
 			"If it was unpacked and zipped again, its hash has changed, so use a copy of the original file.\n"+
 			"Otherwise update your copy of the folder, or add --sha256 with the hash that 'claviger cluster snapshot' printed at the time. Do not compute it from a file that others have stored",
-			r.snapshotName, filepath.Join(r.dir, snapshot.RecordsFile))
+			r.snapshotName, filepath.Join(r.Dir, snapshot.RecordsFile))
 	}
 	if at < 0 {
 		return nil
 	}
 	fmt.Fprintf(r.progressWriter(), "%s was taken on %s.\n", cli.OneLine(r.snapshotName), records[at].Taken.Format(time.RFC3339))
 	if records[at].NoQuorum {
-		r.streams.Notice("warning: the snapshot was taken without a quorum, so it may lack changes from before that time")
+		r.Streams.Notice("warning: the snapshot was taken without a quorum, so it may lack changes from before that time")
 	}
 	if at < len(records)-1 {
 		newest := records[len(records)-1]
-		r.streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))
+		r.Streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))
 	}
 	return nil
 }
@@ -142,8 +143,8 @@ func (r *recoveryRun) readSnapshotPosition() (snapshot.Position, error) {
 	if r.snapshot != nil {
 		return r.snapshot.Position, nil
 	}
-	if isFromSnapshot(r.dir) {
-		return snapshot.ReadPosition(r.dir)
+	if cluster.IsFromSnapshot(r.Dir) {
+		return snapshot.ReadPosition(r.Dir)
 	}
 	return snapshot.Position{}, nil
 }
@@ -151,12 +152,12 @@ func (r *recoveryRun) readSnapshotPosition() (snapshot.Position, error) {
 // shareFolders returns the folders to search for the operators' encrypted shares.
 func (r *restorer) shareFolders() []string {
 	if r.unpacked == "" {
-		return []string{r.dir}
+		return []string{r.Dir}
 	}
 	if r.rehearse && len(snapshot.ShareFiles(r.unpacked)) > 0 {
 		return []string{r.unpacked} // a rehearsal uploads only the snapshot's wrapped roots
 	}
-	return []string{r.unpacked, r.dir}
+	return []string{r.unpacked, r.Dir}
 }
 
 func (r *restorer) closeSnapshot() {

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -43,15 +44,15 @@ type restoreRecord struct {
 // node that runs the recovery. If the new epoch is already open, it does neither, and returns true.
 func (r *restorer) chooseNodes(ctx context.Context) (epochIsOpen bool, err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
-		if _, err := r.nodeInSlot(slot); err != nil {
+		if _, err := r.NodeInSlot(slot); err != nil {
 			return false, err
 		}
 	}
 
 	waiting, serving := r.probeNodes(ctx)
 	var recoveringSlot string
-	if i := slices.IndexFunc(r.nodes, func(n *folderNode) bool { return isRecovering(waiting[n]) }); i >= 0 {
-		recoveringSlot = r.nodes[i].config.Slot
+	if i := slices.IndexFunc(r.Nodes, func(n *cluster.FolderNode) bool { return isRecovering(waiting[n]) }); i >= 0 {
+		recoveringSlot = r.Nodes[i].Config.Slot
 	}
 	if recoveringSlot == "" && len(serving) > 0 {
 		epochIsOpen, err = r.checkQuorumIsLost(ctx)
@@ -88,18 +89,18 @@ func isRecovering(s *manageapi.Status) bool {
 }
 
 // probeNodes returns the unverified status of the nodes that wait in setup mode, and the slots of those that serve.
-func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*manageapi.Status, serving []string) {
-	waiting = map[*folderNode]*manageapi.Status{}
-	for _, n := range r.nodes {
-		if slices.Contains(r.without, n.config.Slot) {
+func (r *restorer) probeNodes(ctx context.Context) (waiting map[*cluster.FolderNode]*manageapi.Status, serving []string) {
+	waiting = map[*cluster.FolderNode]*manageapi.Status{}
+	for _, n := range r.Nodes {
+		if slices.Contains(r.without, n.Config.Slot) {
 			continue
 		}
 		var status manageapi.Status
-		err := n.callJSON(ctx, manageapi.StatusPath, nil, &status)
+		err := n.CallJSON(ctx, manageapi.StatusPath, nil, &status)
 		if err == nil {
 			waiting[n] = &status
-		} else if errors.Is(err, errServing) {
-			serving = append(serving, n.config.Slot)
+		} else if errors.Is(err, cluster.ErrServing) {
+			serving = append(serving, n.Config.Slot)
 		}
 	}
 	return waiting, serving
@@ -107,17 +108,17 @@ func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*man
 
 // defaultTarget returns the slot of the first node that waits in setup mode. If none does, it returns the first node that is
 // neither a survivor nor in --without, because that node may still be booting.
-func (r *restorer) defaultTarget(waiting map[*folderNode]*manageapi.Status) (string, error) {
-	candidates := slices.DeleteFunc(slices.Clone(r.nodes), func(n *folderNode) bool {
-		return slices.Contains(r.survivors, n.config.Slot) || slices.Contains(r.without, n.config.Slot)
+func (r *restorer) defaultTarget(waiting map[*cluster.FolderNode]*manageapi.Status) (string, error) {
+	candidates := slices.DeleteFunc(slices.Clone(r.Nodes), func(n *cluster.FolderNode) bool {
+		return slices.Contains(r.survivors, n.Config.Slot) || slices.Contains(r.without, n.Config.Slot)
 	})
 	if len(candidates) == 0 {
 		return "", fmt.Errorf("no node waits in setup mode. Leave the running nodes alone, boot another machine with the node image, and add it to %s",
 			clusterspec.File)
 	}
-	firstWaiting := slices.IndexFunc(candidates, func(n *folderNode) bool { return waiting[n] != nil })
+	firstWaiting := slices.IndexFunc(candidates, func(n *cluster.FolderNode) bool { return waiting[n] != nil })
 	chosen := max(firstWaiting, 0) // firstWaiting is -1 if no node waits
-	return candidates[chosen].config.Slot, nil
+	return candidates[chosen].Config.Slot, nil
 }
 
 // checkQuorumIsLost returns an error if the cluster still has a quorum, because then there is nothing to restore. The
@@ -143,7 +144,7 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 	}
 	return false, fmt.Errorf(
 		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run '%s'. To test a snapshot, add --rehearse",
-		view.Epoch, r.folderCommand("apply"))
+		view.Epoch, r.FolderCommand("apply"))
 }
 
 // hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.
@@ -152,7 +153,7 @@ func hasQuorum(view *clusterstatus.View) bool {
 }
 
 func (r *restorer) connectFlags(minEpoch uint64) *connect.Flags {
-	return &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout, MinEpoch: minEpoch}
+	return &connect.Flags{Streams: r.Streams, Cluster: r.ClusterFile(), Sim: r.Sim, Timeout: r.Timeout, MinEpoch: minEpoch}
 }
 
 // readCluster returns the cluster's status from a member whose epoch is at least minEpoch.
@@ -169,9 +170,9 @@ func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *clus
 // startEnclave starts the recovering enclave, unless it is already running. It waits until the enclave needs the
 // operators, and returns that status.
 func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) {
-	status, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
+	status, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.AnyStatus)
 	if err != nil {
-		return nil, fmt.Errorf("node %s: %w", r.target.config.Slot, err)
+		return nil, fmt.Errorf("node %s: %w", r.target.Config.Slot, err)
 	}
 	if status.State == manageapi.Holding { // the node already has the keys of the new epoch
 		return status, nil
@@ -187,7 +188,7 @@ func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) 
 	if err != nil {
 		return nil, err
 	}
-	return r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
+	return r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.NeedsOperators)
 }
 
 // resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it. It adds
@@ -198,7 +199,7 @@ func (r *restorer) resumeRestore(status *manageapi.Status) error {
 	}
 	if r.record.Config != status.Config {
 		return fmt.Errorf("a recovery is running on %s, but it was not started by 'claviger cluster restore' with this copy of %s.\n"+
-			"If another operator has started it, get the current folder from them. To start anew, add --again", r.target.address, r.dir)
+			"If another operator has started it, get the current folder from them. To start anew, add --again", r.target.Address, r.Dir)
 	}
 	if r.snapshot != nil && r.snapshot.SHA256 != r.record.Snapshot {
 		return cli.Usagef(
@@ -219,7 +220,7 @@ func (r *restorer) resumeRestore(status *manageapi.Status) error {
 // on a check that never happens.
 func (r *restorer) checkReceiptsWereRead() error {
 	for _, file := range r.receipts {
-		raw, err := r.streams.ReadText(file, manageapi.MaxMessage)
+		raw, err := r.Streams.ReadText(file, manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}
@@ -248,8 +249,8 @@ func (r *restorer) readRecord() error {
 
 // beginRestore is like startRecovery, but also generates a new join key and writes the restoreRecord.
 func (r *restorer) beginRestore(ctx context.Context) error {
-	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
-		return fmt.Errorf("node %s: %w", r.target.config.Slot, err)
+	if err := r.SendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
+		return fmt.Errorf("node %s: %w", r.target.Config.Slot, err)
 	}
 	if err := r.skipSilentNodes(ctx); err != nil {
 		return err
@@ -274,7 +275,7 @@ func (r *restorer) beginRestore(ctx context.Context) error {
 	if err := r.writeRecord(disks, section); err != nil {
 		return err
 	}
-	return r.sendOrder(ctx, r.target, manageapi.Recovering, section)
+	return r.SendOrder(ctx, r.target, manageapi.Recovering, section)
 }
 
 // skipSilentNodes adds the nodes that do not answer to --without, so that a restore from a snapshot can begin before all
@@ -284,11 +285,11 @@ func (r *restorer) skipSilentNodes(ctx context.Context) error {
 		return nil
 	}
 	waiting, _ := r.probeNodes(ctx)
-	for _, n := range r.nodes {
-		slot := n.config.Slot
+	for _, n := range r.Nodes {
+		slot := n.Config.Slot
 		isAccountedFor := n == r.target || slices.Contains(r.survivors, slot) || slices.Contains(r.without, slot)
 		if waiting[n] == nil && !isAccountedFor {
-			r.streams.Notice(fmt.Sprintf("warning: node %s does not answer at %s, so its disk is not read", slot, n.address))
+			r.Streams.Notice(fmt.Sprintf("warning: node %s does not answer at %s, so its disk is not read", slot, n.Address))
 			r.without = append(r.without, slot)
 		}
 	}
@@ -297,63 +298,63 @@ func (r *restorer) skipSilentNodes(ctx context.Context) error {
 
 // checkSomethingIsLeft requires a snapshot, a survivor, or a disk with an archive. Without any of these, the restore would
 // continue from the copies in the cluster folder, which are usually as old as the bootstrap.
-func (r *restorer) checkSomethingIsLeft(disks map[*folderNode]diskCopy) error {
+func (r *restorer) checkSomethingIsLeft(disks map[*cluster.FolderNode]cluster.DiskCopy) error {
 	if r.snapshot != nil || len(r.survivors) > 0 {
 		return nil
 	}
 	for _, disk := range disks {
-		if hasArchive(disk.listed) {
+		if cluster.HasArchive(disk.Listed) {
 			return nil
 		}
 	}
-	return cli.Usagef("no node still runs, and no disk has an archive. Add your newest snapshot after %s", r.dir)
+	return cli.Usagef("no node still runs, and no disk has an archive. Add your newest snapshot after %s", r.Dir)
 }
 
 // makeJoinKey generates a new join key, because the log entry that withdrew the old one may be lost. It sends the key to
 // the machines immediately, because the operator who finishes the restore may work in a git clone, which has no secrets.
-func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCopy) error {
-	if r.rehearse || r.spec.Moves == 0 {
+func (r *restorer) makeJoinKey(ctx context.Context, disks map[*cluster.FolderNode]cluster.DiskCopy) error {
+	if r.rehearse || r.Spec.Moves == 0 {
 		return nil
 	}
-	public, secret := NewKey()
+	public, secret := cluster.NewKey()
 	if err := r.documents.Write(manageapi.JoinKeyFile, strings.NewReader(secret)); err != nil {
 		return err
 	}
 	r.record.JoinKey = public
-	r.target.config.JoinKey = r.documentPath(manageapi.JoinKeyFile)
-	for _, n := range r.nodes {
+	r.target.Config.JoinKey = r.documentPath(manageapi.JoinKeyFile)
+	for _, n := range r.Nodes {
 		// disks has an entry for each node that waits in setup mode. The target gets the key with its order to recover.
 		if _, isWaiting := disks[n]; !isWaiting || n == r.target {
 			continue
 		}
 		if err := r.sendJoinKey(ctx, n, secret); err != nil {
-			r.streams.Notice(fmt.Sprintf("warning: node %s has not got the new join key: %v", n.config.Slot, err))
+			r.Streams.Notice(fmt.Sprintf("warning: node %s has not got the new join key: %v", n.Config.Slot, err))
 		}
 	}
 	return ctx.Err()
 }
 
 // sendJoinKey verifies a node, and gives it the secret join key.
-func (r *restorer) sendJoinKey(ctx context.Context, n *folderNode, secret string) error {
-	if err := r.verifyNode(ctx, n); err != nil {
+func (r *restorer) sendJoinKey(ctx context.Context, n *cluster.FolderNode, secret string) error {
+	if err := r.VerifyNode(ctx, n); err != nil {
 		return err
 	}
-	order := manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}
-	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool)) // the reply is not needed
+	order := manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.TakeOver}
+	return n.CallJSON(ctx, manageapi.OrderPath, order, new(bool)) // the reply is not needed
 }
 
 // writeRecord completes r.record and saves it. The section is the text that is appended to the target's configuration.
-func (r *restorer) writeRecord(disks map[*folderNode]diskCopy, section []byte) error {
-	r.record.Config = sha256.Sum256(slices.Concat(r.target.rawConfig, section))
+func (r *restorer) writeRecord(disks map[*cluster.FolderNode]cluster.DiskCopy, section []byte) error {
+	r.record.Config = sha256.Sum256(slices.Concat(r.target.RawConfig, section))
 	r.record.DiskArchives = r.diskArchives
 	r.record.Receipts = r.section.Receipts
 	r.record.OutdatedDisks = r.acceptLostEntries
 	if r.snapshot != nil {
 		r.record.Snapshot = r.snapshot.SHA256
 	}
-	for _, n := range r.nodes {
-		if n != r.target && hasArchive(disks[n].listed) {
-			r.record.Rejoining = append(r.record.Rejoining, n.config.Slot)
+	for _, n := range r.Nodes {
+		if n != r.target && cluster.HasArchive(disks[n].Listed) {
+			r.record.Rejoining = append(r.record.Rejoining, n.Config.Slot)
 		}
 	}
 	return r.writeDocument(recordFile, r.record)

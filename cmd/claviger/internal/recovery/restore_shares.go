@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -24,20 +25,20 @@ func (r *restorer) returnShares(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	request, view, err := f.verifyRequest(r.streams)
+	request, view, err := f.verifyRequest(r.Streams)
 	if err != nil {
 		return err
 	}
-	if err := f.findShares(r.streams, r.shareFolders()...); err != nil {
+	if err := f.findShares(r.Streams, r.shareFolders()...); err != nil {
 		return err
 	}
-	if len(f.shares) > 0 && view.Confirmed == "" && isFromSnapshot(r.dir) { // no journal has confirmed the cluster
+	if len(f.shares) > 0 && view.Confirmed == "" && cluster.IsFromSnapshot(r.Dir) { // no journal has confirmed the cluster
 		if err := r.confirmNodePolicy(ctx, view); err != nil {
 			return err
 		}
 	}
 
-	own, err := f.encryptShares(r.streams, request)
+	own, err := f.encryptShares(r.Streams, request)
 	if err != nil {
 		return err
 	}
@@ -52,7 +53,7 @@ func (r *restorer) returnShares(ctx context.Context) error {
 // confirmNodePolicy asks the operator to confirm the node policy. This is necessary if both the cluster folder and the
 // journal are lost, so that the snapshot is the only source of the policy.
 func (r *restorer) confirmNodePolicy(ctx context.Context, view *requestView) error {
-	r.streams.Notice("WARNING: nothing has confirmed this cluster's node policy, because no journal of yours was found.\n" +
+	r.Streams.Notice("WARNING: nothing has confirmed this cluster's node policy, because no journal of yours was found.\n" +
 		"An old snapshot may allow a build that you have revoked. If you have a journal, specify the key beside it with --key")
 	table := cli.Rows{W: r.progressWriter()}
 	table.Add("cluster", "%q, id %s", view.Name, view.ClusterID)
@@ -73,7 +74,7 @@ func (r *restorer) gatherShares(enclave api.ID) error {
 	text := "No share has been returned yet."
 	for _, name := range names {
 		var share returnedShare
-		if err := readJSON(r.streams, r.documentPath(name), &share); err != nil {
+		if err := readJSON(r.Streams, r.documentPath(name), &share); err != nil {
 			return err
 		}
 		if share.Enclave != enclave {
@@ -87,7 +88,7 @@ func (r *restorer) gatherShares(enclave api.ID) error {
 		text = fmt.Sprintf("%d of %d shares have been returned.", len(list), share.Threshold)
 	}
 	if len(byKey) > 1 {
-		r.streams.Notice("warning: the returned shares belong to different recovery keys, because the operators or their share keys have changed. " +
+		r.Streams.Notice("warning: the returned shares belong to different recovery keys, because the operators or their share keys have changed. " +
 			"Each operator must use their newest share: specify it with --share")
 	}
 	return r.awaitOperators("shares", text)

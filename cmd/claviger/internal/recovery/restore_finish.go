@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -19,7 +20,7 @@ import (
 
 // Apply holds the arguments for the run of 'claviger cluster apply' with which a restore ends.
 type Apply struct {
-	Site
+	cluster.Site
 	ManagementKey string // file with the key; empty means the folder's setup.key
 	OperatorKeys  []string
 	Yes           bool
@@ -46,7 +47,7 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 		return err
 	}
 	if statement == nil {
-		return fmt.Errorf("the new epoch is open, but this copy of %s lacks its statement. Let the operator who signed last repeat this command", r.dir)
+		return fmt.Errorf("the new epoch is open, but this copy of %s lacks its statement. Let the operator who signed last repeat this command", r.Dir)
 	}
 	if err := r.recordEpoch(ctx, statement.Epoch); err != nil {
 		return err
@@ -56,10 +57,10 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 	r.awaitRejoining(ctx)
 
 	snapshotFile, waits, err := r.apply(ctx, Apply{
-		Site:          Site{Streams: r.streams, Dir: r.dir, Sim: r.sim, Timeout: r.timeout, TakeOver: r.takeOver},
-		ManagementKey: r.keyFile,
+		Site:          cluster.Site{Streams: r.Streams, Dir: r.Dir, Sim: r.Sim, Timeout: r.Timeout, TakeOver: r.TakeOver},
+		ManagementKey: r.KeyFile,
 		OperatorKeys:  r.operatorKeys,
-		Yes:           r.confirmed,
+		Yes:           r.Confirmed,
 	})
 	if err != nil {
 		return fmt.Errorf("the cluster serves again in epoch %d, but the restore is not complete. Correct this, and repeat the command:\n%w",
@@ -79,7 +80,7 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 		LostEntries: statement.AcceptsEntries(),
 		Snapshot:    snapshotFile,
 	}
-	return r.streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement) })
+	return r.Streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement) })
 }
 
 // recordEpoch waits until the new epoch answers, and then records it in the cluster folder. From then on, neither the
@@ -100,38 +101,38 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 		return err
 	}
 
-	saveErr := clusterspec.SavePolicy(r.dir, &view.Cluster)
-	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker)
+	saveErr := clusterspec.SavePolicy(r.Dir, &view.Cluster)
+	unmarkErr := manageapi.Folder(r.Dir).Remove(snapshot.Marker)
 	if err := errors.Join(saveErr, unmarkErr); err != nil {
 		return err
 	}
 	if err := r.replaceJoinKeys(view.Moves.Key); err != nil {
 		return err
 	}
-	return clusterspec.RaiseMinEpoch(r.dir, epoch)
+	return clusterspec.RaiseMinEpoch(r.Dir, epoch)
 }
 
 // replaceJoinKeys makes sure that the nodes' folders contain no join key other than the one whose public key is inForce.
 // Otherwise 'cluster apply' would replace the valid key on the machines with a revoked one.
 func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	isInForce := func(name string) bool {
-		key, err := ReadOperator(r.streams, name)
+		key, err := cluster.ReadOperator(r.Streams, name)
 		return err == nil && fmt.Sprintf("%x", key.Public()) == inForce.String()
 	}
 	var current []byte // stays nil if this copy of the folder does not have the new secret key
 	if name := r.documentPath(manageapi.JoinKeyFile); isInForce(name) {
 		var err error
-		current, err = readJoinKey(name)
+		current, err = cluster.ReadJoinKey(name)
 		if err != nil {
 			return err
 		}
 	}
-	for _, n := range r.nodes {
+	for _, n := range r.Nodes {
 		var err error
 		if current != nil {
-			err = clusterspec.Write(string(n.folder), manageapi.JoinKeyFile, current)
-		} else if !isInForce(filepath.Join(string(n.folder), manageapi.JoinKeyFile)) {
-			err = n.folder.Remove(manageapi.JoinKeyFile)
+			err = clusterspec.Write(string(n.Folder), manageapi.JoinKeyFile, current)
+		} else if !isInForce(filepath.Join(string(n.Folder), manageapi.JoinKeyFile)) {
+			err = n.Folder.Remove(manageapi.JoinKeyFile)
 		}
 		if err != nil {
 			return err
@@ -146,14 +147,14 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.shortTimeout())
 	defer cancel()
 	for _, slot := range r.record.Rejoining {
-		n, err := r.nodeInSlot(slot)
+		n, err := r.NodeInSlot(slot)
 		if err != nil {
 			continue
 		}
 		// Poll without the management key, because a node that sees this key waits for orders instead of joining. The wait ends
 		// only when the node serves, or at the timeout. A node that has not joined by then is reported later by 'cluster apply'.
 		never := func(*manageapi.Status) bool { return false }
-		_, _ = newMachineClient(n.address).awaitStatus(ctx, r.shortTimeout(), failIfServing, never)
+		_, _ = cluster.NewMachineClient(n.Address).AwaitStatus(ctx, r.shortTimeout(), cluster.FailIfServing, never)
 	}
 }
 
@@ -167,9 +168,9 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 		command += " --journal " + remedy.Path(name)
 	}
 	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
-		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.sameCluster())
+		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.SameCluster())
 	fmt.Fprintf(w, "After that, approvers repair all their policies, with their SSH keys:\n\n  claviger repair --all --key YOUR_KEY --out repair.json%s\n\n",
-		r.sameCluster())
+		r.SameCluster())
 }
 
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
@@ -193,11 +194,11 @@ func (r *restorer) adviseNewRoot(w io.Writer, statement *api.RecoveryStatement) 
 		return
 	}
 	fmt.Fprintf(w, "After you have stored the snapshot, the approvers of each policy move it to the new root:\n\n"+
-		"  claviger key rotate POLICY --generation %d%s\n", statement.Generation, r.sameCluster())
+		"  claviger key rotate POLICY --generation %d%s\n", statement.Generation, r.SameCluster())
 }
 
 // haveSharesChanged reports whether the restored history has replaced the shares of the bootstrap.
 func (r *restorer) haveSharesChanged() bool {
-	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(r.dir, clusterspec.PolicyFile), r.file.Manifest)
+	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(r.Dir, clusterspec.PolicyFile), r.file.Manifest)
 	return err == nil && slices.ContainsFunc(changes, clusterspec.RenewsShares)
 }

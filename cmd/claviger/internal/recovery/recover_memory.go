@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"encoding/json"

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -244,19 +245,19 @@ func (f *returnFlags) writeSealedShares(s *cli.Streams, r *node.RecoveryRequest,
 	}
 	view.Sealed = len(list)
 
-	out := responseFile{
-		document:    f.request,
-		awaitedName: node.RecoverySharesFile,
-		out:         f.out,
-		got:         len(list),
-		unit:        "shares",
-		nextPerson:  "holder",
+	out := cluster.ResponseFile{
+		Document:    f.request,
+		AwaitedName: node.RecoverySharesFile,
+		Out:         f.out,
+		Got:         len(list),
+		Unit:        "shares",
+		NextPerson:  "holder",
 	}
 	// With only the shares of --with, the threshold is unknown, and out.needed stays 0.
 	if view.neededIsExact {
-		out.needed = int(view.Needed)
+		out.Needed = int(view.Needed)
 	}
-	view.Out, err = out.write(list)
+	view.Out, err = out.Write(list)
 	return err
 }
 

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"slices"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -67,12 +68,12 @@ func (f *termsFlags) parseMoves(source *node.ArchiveReport, operators *api.Opera
 	if f.noMoves {
 		return api.MovesAllowance{}, cli.Usagef("--no-moves cannot be combined with --moves-by or --moves-allow")
 	}
-	moves, err := parseAllowance("--moves-by", f.movesBy, "--moves-allow", f.movesAllow)
+	moves, err := cluster.ParseAllowance("--moves-by", f.movesBy, "--moves-allow", f.movesAllow)
 	if err != nil {
 		return api.MovesAllowance{}, err
 	}
 	if operators.Has(moves.Key[:]) {
-		return api.MovesAllowance{}, errOperatorAsJoinKey
+		return api.MovesAllowance{}, cluster.ErrOperatorAsJoinKey
 	}
 	return moves, nil
 }

@@ -1,4 +1,4 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -25,28 +26,22 @@ type copySource struct {
 	folder   manageapi.Folder
 	archives int // how many of its newest archives to upload
 
-	disk       diskCopy // zero unless the node's disk was read in this run
-	isTarget   bool     // the files come from the recovering node, which can also read them from its own disk
-	isFallback bool     // upload an archive only if no earlier source has it, because a node's folder has the longer copy
-}
-
-// diskCopy is the result of downloading a node's files.
-type diskCopy struct {
-	listed []manageapi.Entry // the files on the node that were selected for the download
-	kept   []string          // archives of which the local folder already had a copy of the same size
+	disk       cluster.DiskCopy // zero unless the node's disk was read in this run
+	isTarget   bool             // the files come from the recovering node, which can also read them from its own disk
+	isFallback bool             // upload an archive only if no earlier source has it, because a node's folder has the longer copy
 }
 
 // copySources returns the folders whose files the enclave should read, the most current first. The enclave chooses the
 // newest history itself.
-func (r *recoveryRun) copySources(disks map[*folderNode]diskCopy) []copySource {
+func (r *recoveryRun) copySources(disks map[*cluster.FolderNode]cluster.DiskCopy) []copySource {
 	if r.rehearse && len(r.snapshotSources) > 0 {
 		return r.snapshotSources // the rehearsal must show that the snapshot is enough
 	}
 	var list []copySource
-	for _, n := range r.nodes {
+	for _, n := range r.Nodes {
 		list = append(list, copySource{
-			name:     n.config.Slot,
-			folder:   n.folder,
+			name:     n.Config.Slot,
+			folder:   n.Folder,
 			archives: r.archivesPerNode(),
 			disk:     disks[n],
 			isTarget: n == r.target,
@@ -54,12 +49,12 @@ func (r *recoveryRun) copySources(disks map[*folderNode]diskCopy) []copySource {
 	}
 	list = append(list, r.snapshotSources...)
 
-	for _, name := range foldersWithData(r.dir) {
-		if _, err := r.nodeInSlot(name); err == nil { // a current node, which is in the list already
+	for _, name := range foldersWithData(r.Dir) {
+		if _, err := r.NodeInSlot(name); err == nil { // a current node, which is in the list already
 			continue
 		}
 		// The archives in the folder of a former node are not uploaded, but its wrapped roots are.
-		other := copySource{name: name, folder: manageapi.Folder(filepath.Join(r.dir, name))}
+		other := copySource{name: name, folder: manageapi.Folder(filepath.Join(r.Dir, name))}
 		if name == clusterspec.CollectedDir {
 			other.archives = r.archivesPerNode()
 			other.isFallback = true
@@ -81,40 +76,40 @@ func foldersWithData(dir string) []string {
 	return names
 }
 
-// archivesPerNode is like clusterFolder.archivesPerNode, but also counts each folder of a snapshot as a node.
+// archivesPerNode is like Folder.archivesPerNode, but also counts each folder of a snapshot as a node.
 func (r *recoveryRun) archivesPerNode() int {
-	return node.MaxArchives / (len(r.nodes) + len(r.snapshotSources))
+	return node.MaxArchives / (len(r.Nodes) + len(r.snapshotSources))
 }
 
 // uploadSource uploads a source's files to the target, which is the recovering node. It also lists them in the recovery
 // section of the target's configuration, which tells the enclave what to read.
 func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start manageapi.State) error {
-	list, err := listCopies(source.folder)
+	list, err := cluster.ListCopies(source.folder)
 	if err != nil {
 		return err
 	}
 	if source.isFallback {
-		list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return r.hasNodeCopyOf(archiveOf(e.Name)) })
+		list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return r.hasNodeCopyOf(cluster.ArchiveOf(e.Name)) })
 	}
 	remainingRoom := node.MaxArchives - len(r.section.Archives)
 	archives := min(source.archives, remainingRoom)
 	if start == manageapi.Rehearsing {
 		archives = 0 // this state tests only the shares
 	}
-	list, _ = filesToKeep(list, source.disk.listed, archives)
+	list, _ = cluster.FilesToKeep(list, source.disk.Listed, archives)
 
 	for _, e := range list {
 		name := path.Join(manageapi.CopiesDir, source.name, strings.TrimPrefix(e.Name, manageapi.DataDir))
 		if !manageapi.Writable.MatchString(name) {
 			continue // the node does not accept this file, which is a recovery share
 		}
-		archive := archiveOf(e.Name)
-		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.listed, func(o manageapi.Entry) bool { return archiveOf(o.Name) == archive })
+		archive := cluster.ArchiveOf(e.Name)
+		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.Listed, func(o manageapi.Entry) bool { return cluster.ArchiveOf(o.Name) == archive })
 		if source.isTarget && isOnDisk {
 			// The enclave reads this archive from its own disk. Upload the local copy too only if it was made in an
 			// earlier run, because the disk may have been damaged since then.
 			r.addToSection(e.Name, isOnDisk)
-			if !slices.Contains(source.disk.kept, archive) {
+			if !slices.Contains(source.disk.Kept, archive) {
 				continue
 			}
 		}
@@ -133,7 +128,7 @@ func (r *recoveryRun) hasNodeCopyOf(archive string) bool {
 
 // addToSection lists a file on the target in the recovery section. For a file of an archive, it lists the archive.
 func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
-	archive := archiveOf(name)
+	archive := cluster.ArchiveOf(name)
 	switch {
 	case strings.HasSuffix(name, ".wrapped"):
 		r.section.Wrapped = append(r.section.Wrapped, name)
@@ -149,23 +144,23 @@ func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
 
 // uploadSetAside uploads the archive copies that setAsideDiffering has renamed because they differed from the node's disk.
 // Only the enclave can tell which of two copies is genuine.
-func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
-	root := os.DirFS(string(n.folder))
-	direct, _ := fs.Glob(root, manageapi.DataDir+"/*"+setAsideMark+"*")
-	ofAttempts, _ := fs.Glob(root, manageapi.DataDir+"/attempt-*/*"+setAsideMark+"*")
+func (r *recoveryRun) uploadSetAside(ctx context.Context, n *cluster.FolderNode) error {
+	root := os.DirFS(string(n.Folder))
+	direct, _ := fs.Glob(root, manageapi.DataDir+"/*"+cluster.SetAsideMark+"*")
+	ofAttempts, _ := fs.Glob(root, manageapi.DataDir+"/attempt-*/*"+cluster.SetAsideMark+"*")
 	for _, dir := range slices.Concat(direct, ofAttempts) {
 		if len(r.section.Archives) == node.MaxArchives {
-			r.streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives",
-				filepath.Join(string(n.folder), dir), node.MaxArchives))
+			r.Streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives",
+				filepath.Join(string(n.Folder), dir), node.MaxArchives))
 			continue
 		}
 		entries, err := fs.ReadDir(root, dir)
 		if err != nil {
 			return err
 		}
-		server, _, _ := strings.Cut(path.Base(dir), setAsideMark)
+		server, _, _ := strings.Cut(path.Base(dir), cluster.SetAsideMark)
 		// The hash gives each copy a directory of its own, because several copies may belong to one server.
-		to := fmt.Sprintf("%s/earlier-%.4x/%s", manageapi.CopiesDir, sha256.Sum256([]byte(n.config.Slot+dir)), server)
+		to := fmt.Sprintf("%s/earlier-%.4x/%s", manageapi.CopiesDir, sha256.Sum256([]byte(n.Config.Slot+dir)), server)
 		for _, entry := range entries {
 			name := path.Join(to, entry.Name())
 			if !manageapi.Writable.MatchString(name) {
@@ -176,7 +171,7 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 				return err
 			}
 			file := manageapi.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}
-			if err := r.uploadFile(ctx, n.folder, file, name); err != nil {
+			if err := r.uploadFile(ctx, n.Folder, file, name); err != nil {
 				return err
 			}
 			const notFromDisk = false // the copy was made in an earlier run
@@ -192,7 +187,7 @@ func (r *recoveryRun) uploadFile(ctx context.Context, from manageapi.Folder, e m
 		return err
 	}
 	defer file.Close()
-	return r.target.putFile(ctx, name, io.LimitReader(file, e.Size), e.Size) // the listed size omits a segment's padding
+	return r.target.PutFile(ctx, name, io.LimitReader(file, e.Size), e.Size) // the listed size omits a segment's padding
 }
 
 // receiptName returns the name of a receipt on the recovering node.
@@ -202,12 +197,12 @@ func receiptName(raw []byte) string {
 
 func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
 	for _, file := range r.receipts {
-		raw, err := r.streams.ReadText(file, manageapi.MaxMessage)
+		raw, err := r.Streams.ReadText(file, manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}
 		name := receiptName(raw)
-		if err := r.target.putFile(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
+		if err := r.target.PutFile(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
 			return err
 		}
 		r.section.Receipts = append(r.section.Receipts, name)

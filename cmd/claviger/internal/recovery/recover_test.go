@@ -1,7 +1,8 @@
-package cluster
+package recovery
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -142,37 +143,6 @@ func TestAcceptedLosses(t *testing.T) {
 	}
 }
 
-// The recovery commands refuse missing flags, missing or malformed files, and invalid constraints.
-func TestRecoverUsage(t *testing.T) {
-	t.Parallel()
-	c := newGenesisFixture(t)
-	c.writeJSON("junk.json", map[string]int{"x": 1})
-	for _, args := range [][]string{
-		{"cluster", "recover", "return"},
-		{"cluster", "recover", "inspect"},
-		{"cluster", "recover", "approve"},
-		{"cluster", "recover", "return", "--request", c.pathOf("none.json")},
-		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json")},
-		{"cluster", "recover", "inspect", "--report", c.pathOf("none.json")},
-	} {
-		c.runClaviger(2, args...)
-	}
-	for _, args := range [][]string{
-		{"cluster", "recover", "return", "--request", c.pathOf("junk.json")},
-		{"cluster", "recover", "inspect", "--report", c.pathOf("junk.json")},
-		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json"), "--cluster-id", strings.Repeat("ab", 32)},
-	} {
-		_, errs := c.runClaviger(1, args...)
-		c.wantContains(errs, "is not what was expected")
-	}
-	f := recoverFlags{constraints: []string{"not a constraint"}}
-	if _, err := f.nodePolicy(); err == nil {
-		t.Error("an invalid constraint was accepted as the node policy")
-	} else if _, usage := errors.AsType[*cli.UsageError](err); !usage {
-		t.Errorf("an invalid constraint: got %v, want a usage error", err)
-	}
-}
-
 // Operators must state the fate of each old server. A recovery from an older epoch includes that epoch's servers too, so a slot's name
 // can be ambiguous. In a recovery from the latest epoch, it names one server.
 func TestFatesOfAnOlderEpoch(t *testing.T) {
@@ -197,5 +167,74 @@ func TestFatesOfAnOlderEpoch(t *testing.T) {
 	newer, older, parts := strings.Cut(out.String(), "if you choose a --source of epoch 1 or below:")
 	if !parts || !strings.Contains(newer, api.ID{2}.String()) || !strings.Contains(newer, r.Newest.String()) || !strings.Contains(older, api.ID{1}.String()) {
 		t.Errorf("want the servers of epoch 2 first, and that of epoch 1 separately, in:\n%s", out.String())
+	}
+}
+
+// If the cluster has a join key, a recovery requires a flag that keeps or drops it. Invalid flags are refused.
+func TestTermsOfARecovery(t *testing.T) {
+	t.Parallel()
+	key, platform := api.ID{7}, api.ID{8}
+	st := &api.RecoveryStatement{ClusterID: api.ID{1}, Epoch: 2, Enclave: api.ID{2}}
+	operators := &api.Operators{Keys: [][]byte{platform[:]}}
+	source := &node.ArchiveReport{JoinKey: &api.MovesAllowance{Key: key, Allow: 17}}
+	for words, f := range map[string]termsFlags{
+		"--moves-by " + key.String() + " --moves-allow 17": {},
+		"--no-moves cannot be combined with":               {noMoves: true, movesAllow: 1},
+		"is an operator's key":                             {movesBy: platform.String(), movesAllow: 1},
+		"--moves-allow: say":                               {movesBy: key.String()},
+		"use the slot":                                     {noMoves: true, machines: []string{"b"}},
+		"each platform once":                               {noMoves: true, machines: []string{"b=" + key.String(), "c=" + key.String()}},
+	} {
+		if _, err := f.buildTerms(st, source, operators); err == nil || !strings.Contains(err.Error(), words) {
+			t.Errorf("%+v: %v, want %q", f, err, words)
+		}
+	}
+	if terms, err := (&termsFlags{noMoves: true}).buildTerms(st, source, operators); terms != nil || err != nil {
+		t.Errorf("--no-moves: terms = %+v, %v; want none", terms, err)
+	}
+	f := termsFlags{movesBy: key.String(), movesAllow: 2, machines: []string{"c=" + key.String(), "b=" + platform.String()}}
+	terms, err := f.buildTerms(st, source, operators)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := terms.Marshal(); err != nil || terms.Moves.Allow != 2 || terms.Machines[0].Slot != "b" {
+		t.Errorf("terms = %+v, marshal error = %v; want 2 moves, and slot b first", terms, err)
+	}
+}
+
+func TestInvalidConstraintIsAUsageError(t *testing.T) {
+	t.Parallel()
+	f := recoverFlags{constraints: []string{"not a constraint"}}
+	if _, err := f.nodePolicy(); err == nil {
+		t.Error("an invalid constraint was accepted as the node policy")
+	} else if _, usage := errors.AsType[*cli.UsageError](err); !usage {
+		t.Errorf("an invalid constraint: got %v, want a usage error", err)
+	}
+}
+
+func TestAdmittedBuildsNameTheirProcessors(t *testing.T) {
+	t.Parallel()
+	guest := "SNP:" + strings.Repeat("a1", 48) + " KERNEL_HASHES"
+	for tokens, refused := range map[string]bool{
+		"": true, " AMDCPU:genoa": false, " AMDCPU:milan": false,
+		" AMDCPU:genoa AMDCPU:turin AMDTCB:turin-snp4": true, " AMDCPU:turin AMDTCB:turin-snp4": false,
+	} {
+		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admittedConstraints(); (err != nil) != refused {
+			t.Errorf("--admit with %q: got %v; want a refusal: %t", tokens, err, refused)
+		}
+	}
+}
+
+// The JSON output has the same names as that of the other commands that collect signatures.
+func TestNamesInJSONAgree(t *testing.T) {
+	t.Parallel()
+	raw, err := json.Marshal(&statementView{Needed: 2, Out: "a.json", Approved: []string{"k"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{`"signatures_needed":2`, `"out":"a.json"`, `"approved":["k"]`} {
+		if !strings.Contains(string(raw), want) {
+			t.Errorf("%s lacks %s", raw, want)
+		}
 	}
 }
