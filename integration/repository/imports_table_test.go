@@ -139,8 +139,10 @@ var importTable = map[string]rule{
 		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/admission",
 		"internal/lifecycle/workloadkeys", "kds/api", "kds/client",
 	}},
-	"internal/lifecycle/admission": {may: []string{"internal/lifecycle/workloadkeys", "kds/api", "policy"}},
-	"internal/lifecycle/blobs":     {may: []string{"enclave/seal", "internal/lifecycle/workloadkeys", "kds/api"}},
+	"internal/lifecycle/admission": {may: []string{
+		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "policy",
+	}},
+	"internal/lifecycle/blobs": {may: []string{"enclave/seal", "internal/lifecycle/workloadkeys", "kds/api"}},
 
 	".": {may: []string{"enclave/seal", "internal/sealing"}},
 	"internal/sealing": {may: []string{

@@ -71,10 +71,7 @@ func kindOfDenial(failures []api.Failure) Kind {
 	}
 	severest := map[string]Kind{}
 	for _, f := range failures {
-		alternative, _, _ := strings.Cut(f.Alternative, ":") // as in "allow 2: C:…"
-		if !strings.HasPrefix(alternative, "allow ") {
-			alternative = "" // all failures of a constraint form one group
-		}
+		alternative := entryOf(f)
 		severest[alternative] = max(severest[alternative], kindOfClause(f))
 	}
 	return slices.Min(slices.Collect(maps.Values(severest)))

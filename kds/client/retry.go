@@ -254,6 +254,7 @@ func (a rawAnswer) decodeAndCheck(ctx context.Context, cl call) error {
 		}
 		p.Status = a.status
 		hintAtLostPolicy(p, a.epoch)
+		refusal.DropHintsOfOtherBuilds(p.Failures)
 		return p
 	}
 	if err := api.DecodeOpen(a.body, api.MaxReplyBody, cl.reply); err != nil {

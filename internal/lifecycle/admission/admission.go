@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -31,6 +32,9 @@ func AddHint(err error, constraint string, ownConstraint func() (string, error),
 		return fmt.Errorf("%w; if the policy has not been created yet, run: claviger policy propose FILE --key %s",
 			err, remedy.Path(approver))
 	case api.CodePolicyDenied:
+		if len(refusal.DespiteListedCode(problem.Failures)) > 0 {
+			return err // a second entry for this build would bypass the requirement that has failed
+		}
 		const advice = "if this build is missing from the policy and was not revoked, its approvers can allow it"
 		build, ownErr := ownConstraint()
 		if errors.Is(ownErr, policy.ErrUnknownKernel) { // an SEV-SNP guest cannot identify its own build

@@ -1,0 +1,48 @@
+package refusal
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// codeClause matches the clauses that name the code or its signer. The clause "allow" stands for an empty policy.
+var codeClause = regexp.MustCompile(
+	`^(allow|TEE|C|S|PROD|TD|RTMR\d|MRCONFIGID|SNP|SNPKEY|HOSTDATA|NITRO(_PCR[12])?|NITROTPM|(NITROTPM_)?PCR\d+)$`)
+
+// DespiteListedCode returns the failures of those entries of a policy that match the refused code. They are about
+// something else, such as the machine's firmware. If there are any, a new entry for the code would bypass them.
+func DespiteListedCode(failures []api.Failure) []api.Failure {
+	isForOtherCode := map[string]bool{}
+	for _, f := range failures {
+		if codeClause.MatchString(f.Clause) {
+			isForOtherCode[entryOf(f)] = true
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(failures), func(f api.Failure) bool { return isForOtherCode[entryOf(f)] })
+}
+
+// DropHintsOfOtherBuilds clears the hints of the entries for other code, if an entry matches the refused code.
+// Such a hint says that the build is missing from the policy.
+func DropHintsOfOtherBuilds(failures []api.Failure) {
+	listsCode := map[string]bool{}
+	for _, f := range DespiteListedCode(failures) {
+		listsCode[entryOf(f)] = true
+	}
+	for i, f := range failures {
+		if len(listsCode) > 0 && !listsCode[entryOf(f)] {
+			failures[i].Hint = ""
+		}
+	}
+}
+
+// entryOf returns "allow 2" for the alternative "allow 2: C:…". All failures of a constraint have the entry "".
+func entryOf(f api.Failure) string {
+	entry, _, _ := strings.Cut(f.Alternative, ":")
+	if !strings.HasPrefix(entry, "allow ") {
+		return ""
+	}
+	return entry
+}
