@@ -86,7 +86,9 @@ func TestRateLimitsAreSeparateAndBounded(t *testing.T) {
 // usesOfPolicy includes the entries of the older map, unless the newer map has the same kind of evidence.
 func TestOlderEvidenceUses(t *testing.T) {
 	t.Parallel()
-	kind := func(policy, svn byte) evidenceKind { return evidenceKind{policy: [32]byte{policy}, svn: uint16(svn)} }
+	kind := func(policy, svn byte) evidenceKind {
+		return evidenceKind{policy: [32]byte{policy}, claims: uint64(svn)}
+	}
 	at := func(minute int, releases uint64) *evidenceUse {
 		return &evidenceUse{lastSeen: start.Add(time.Duration(minute) * time.Minute), releases: releases}
 	}

@@ -5,11 +5,13 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/govern"
@@ -22,46 +24,10 @@ import (
 type evidenceUses struct {
 	mu           sync.Mutex
 	newer, older map[evidenceKind]*evidenceUse
+	forgotten    map[[32]byte]bool // the policies that have lost a row
 }
 
 const maxEvidenceUses = 8192 // in each half
-
-// evidenceKind identifies a kind of evidence. It leaves out the machine, because policies do not check the machine.
-type evidenceKind struct {
-	policy       [32]byte
-	code, status string
-	svn          uint16
-	keyBound     bool
-
-	// On Azure, policies also check these values. They are separate because attest.Claims.Code does not include them.
-	pcr2                      [32]byte // measures the firmware's drivers
-	statelessTPM, boundReport bool
-
-	parentRole [48]byte // of a Nitro Enclave; not part of attest.Claims.Code either
-	configID   [48]byte // of a TD; it distinguishes pods that share a guest image
-}
-
-// rolePCR is the PCR of a Nitro Enclave that measures the IAM role of its parent instance.
-const rolePCR = 3
-
-func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evidenceKind {
-	key := evidenceKind{policy: policyID, code: string(claims.Code()), status: string(claims.TCB.Status), keyBound: keyBound}
-	if claims.SGX != nil {
-		key.svn = claims.SGX.ISVSVN
-	}
-	if claims.TEE == attest.TDX {
-		key.configID = claims.TDX.MRConfigID
-	}
-	if vm := claims.Azure; vm != nil {
-		key.pcr2 = vm.PCRs[2]
-		key.statelessTPM = vm.StatelessTPM
-		key.boundReport = vm.BoundReport
-	}
-	if claims.TEE == attest.Nitro {
-		key.parentRole = claims.Nitro.PCRs[rolePCR]
-	}
-	return key
-}
 
 // evidenceUse summarizes the key releases to one kind of evidence, and keeps the latest such evidence.
 type evidenceUse struct {
@@ -101,18 +67,35 @@ func (t *evidenceUses) noteUse(c condition, a *evidence.Assessment, keyBound boo
 	use := t.newer[key]
 	if use == nil {
 		use = t.older[key]
+		delete(t.older, key)
 		if use == nil {
 			use = &evidenceUse{keyBound: keyBound}
 		}
 		if t.newer == nil || len(t.newer) >= maxEvidenceUses {
-			t.older = t.newer
-			t.newer = map[evidenceKind]*evidenceUse{}
+			t.forgetOlderHalf()
 		}
 		t.newer[key] = use
 	}
 	use.evidence = a.Verified()
 	use.lastSeen = a.Now()
 	use.releases += releases
+}
+
+func (t *evidenceUses) forgetOlderHalf() {
+	if t.forgotten == nil {
+		t.forgotten = map[[32]byte]bool{}
+	}
+	for key := range t.older {
+		t.forgotten[key.policy] = true
+	}
+	t.older = t.newer
+	t.newer = map[evidenceKind]*evidenceUse{}
+}
+
+func (t *evidenceUses) hasForgotten(policyID [32]byte) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.forgotten[policyID]
 }
 
 // usesOfPolicy returns the uses of one policy, the latest first.
@@ -165,7 +148,7 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 		}
 	}
 
-	out := api.Usage{ClusterID: view.ClusterID, Policy: p.ID, Uses: []api.PolicyUse{}, Evidence: []api.PolicyWitness{}}
+	out := api.Usage{ClusterID: view.ClusterID, Policy: p.ID, Uses: []api.PolicyUse{}}
 	for _, u := range p.Uses {
 		day := time.Unix(int64(u.Day)*secondsPerDay, 0).UTC()
 		out.Uses = append(out.Uses, api.PolicyUse{
@@ -175,10 +158,8 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 		})
 	}
 	out.Holders, out.MoreHolders = s.holdersOf(p)
-	used := s.evidenceUses.usesOfPolicy(p.ID)
-	for _, u := range used {
-		out.Evidence = append(out.Evidence, compareVerdicts(u, currentRules, draftRules, s.judge.Now()))
-	}
+	out.Evidence = listVerdicts(s.evidenceUses.usesOfPolicy(p.ID), currentRules, draftRules)
+	out.Forgotten = s.evidenceUses.hasForgotten(p.ID)
 	// Evidence whose verdict would change comes first. Evidence that does not fit the reply is only counted.
 	slices.SortStableFunc(out.Evidence, func(a, b api.PolicyWitness) int { return cmp.Compare(changeRank(b), changeRank(a)) })
 	if len(out.Evidence) > maxUsageEvidence {
@@ -186,6 +167,27 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 		out.Evidence = out.Evidence[:maxUsageEvidence]
 	}
 	return out, nil
+}
+
+// listVerdicts returns the verdicts on uses, which are sorted with the latest first. Kinds of evidence that would look
+// the same in the reply share a row.
+func listVerdicts(uses []evidenceUse, currentRules, draftRules *govern.Rules) []api.PolicyWitness {
+	rows := []api.PolicyWitness{}
+	rowOf := map[uint64]int{}
+	for _, use := range uses {
+		// At a later time, max_age could refuse this evidence under both documents, and so hide a loss.
+		w := compareVerdicts(use, currentRules, draftRules, use.lastSeen)
+		look := w
+		look.Last, look.Releases = time.Time{}, 0
+		key := hashValue(reflect.ValueOf(&look))
+		if i, found := rowOf[key]; found {
+			rows[i].Releases += w.Releases
+			continue
+		}
+		rowOf[key] = len(rows)
+		rows = append(rows, w)
+	}
+	return rows
 }
 
 // maxUsageEvidence limits the kinds of evidence in one reply, so that the reply has room for their failed clauses too.
@@ -243,6 +245,9 @@ func compareVerdicts(use evidenceUse, currentRules, draftRules *govern.Rules, at
 		w.Product = sgx.ISVProdID
 		w.SVN = sgx.ISVSVN
 	}
+	if claims.TEE == attest.TDX && claims.TDX.MRConfigID != [48]byte{} {
+		w.ConfigID = hex.EncodeToString(claims.TDX.MRConfigID[:])
+	}
 	if vm := claims.Azure; vm != nil {
 		drivers := vm.PCRs[2]
 		w.PCRs[2] = hex.EncodeToString(drivers[:])
@@ -255,10 +260,14 @@ func compareVerdicts(use evidenceUse, currentRules, draftRules *govern.Rules, at
 	err := use.checkAgainst(draftRules, at)
 	w.Would = err == nil
 	if denied, ok := errors.AsType[*policy.Denied](err); ok {
-		for _, f := range denied.Failures[:min(len(denied.Failures), maxFailures)] {
+		for _, f := range denied.Failures {
 			w.Failures = append(w.Failures, api.Failure(f))
 		}
 	}
+	if closest := refusal.DespiteListedCode(w.Failures); len(closest) > 0 {
+		w.Failures = closest
+	}
+	w.Failures = slices.Clone(w.Failures[:min(len(w.Failures), maxFailures)])
 	return w
 }
 
