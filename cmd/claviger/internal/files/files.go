@@ -32,7 +32,17 @@ const reservedSpace = 64 << 10
 var descriptorName = regexp.MustCompile(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
 
 // Open prepares to write a file. It returns nil for the empty name. An existing file is unchanged until Write.
+// It refuses a broken link, whose target may be on a volume that is not mounted.
 func Open(name string) (*Output, error) {
+	if target, err := os.Readlink(name); err == nil && !isForeignLink(name) {
+		if _, err := os.Stat(name); err != nil {
+			return nil, cli.Usagef("%s is a broken link to %s: specify that file, or create it empty first", name, target)
+		}
+	}
+	return openOutput(name)
+}
+
+func openOutput(name string) (*Output, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -168,12 +178,12 @@ func StaysBelow(dir, path string) error {
 	return nil
 }
 
-// OpenBelow calls StaysBelow and Open.
+// OpenBelow is like Open after StaysBelow, but replaces a broken link, which somebody else may have made.
 func OpenBelow(dir, name string) (*Output, error) {
 	if err := StaysBelow(dir, name); err != nil {
 		return nil, err
 	}
-	return Open(name)
+	return openOutput(name)
 }
 
 // ReplaceBelow calls OpenBelow and Write.

@@ -34,3 +34,20 @@ func TestLinksOutOfAFolder(t *testing.T) {
 		t.Errorf("in %s, .profile = %q, state = %q, nowhere = %q, new exists: %v; want mine, in, nowhere and false", top, clitest.Read(t, top+"/.profile"), clitest.Read(t, dir+"/state"), clitest.Read(t, dir+"/nowhere"), found == nil)
 	}
 }
+
+func TestBrokenLinkIsNotReplaced(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.Symlink("target", "link"); err != nil {
+		t.Fatal(err)
+	}
+	if Replace("link", []byte("new")) == nil {
+		t.Error("a broken link was accepted")
+	}
+	clitest.Write(t, "target", "")
+	if err := Replace("link", []byte("new")); err != nil {
+		t.Fatalf("write through the link: %v", err)
+	}
+	if got := clitest.Read(t, "target"); got != "new" {
+		t.Errorf("target = %q, want new", got)
+	}
+}

@@ -28,6 +28,7 @@ type Listener struct {
 	otherLoopback net.Listener // the same port at the other address of localhost (IPv4 or IPv6); may be nil
 	tokenPrefix   string       // distinguishes a token file from the user's other files
 	tokenFile     string
+	tokenLock     *os.File // the token file, from its creation to its removal
 }
 
 // Listen listens at a loopback address or at unix:PATH, and writes a new token into a file that only this user can read.
@@ -133,12 +134,15 @@ func listenUnix(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// writeToken writes the token file. It refuses to replace any file other than an earlier token file. Such a file is
-// deleted rather than overwritten, because another user may own it or have it open.
+// writeToken writes the token file. It refuses to replace any file other than an empty one, or the token of a server
+// that has ended. Such a file is deleted rather than overwritten, because another user may own it or have it open.
 func (l *Listener) writeToken() error {
 	if info, err := os.Lstat(l.tokenFile); err == nil {
-		if !info.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), l.tokenPrefix) {
+		if !info.Mode().IsRegular() || (info.Size() > 0 && !strings.HasPrefix(l.storedToken(), l.tokenPrefix)) {
 			return cli.Usagef("%s exists and is not a token file of this command: specify another file with --token-file", l.tokenFile)
+		}
+		if isLocked(l.tokenFile) {
+			return cli.Usagef("%s has the token of a running server: specify another file with --token-file", l.tokenFile)
 		}
 		if err := os.Remove(l.tokenFile); err != nil {
 			return err
@@ -147,7 +151,25 @@ func (l *Listener) writeToken() error {
 	if err := durable.Create(l.tokenFile, []byte(l.Guard.Token), 0o600); err != nil {
 		return fmt.Errorf("the token cannot be written; specify another file with --token-file: %w", err)
 	}
+	written, err := os.Open(l.tokenFile)
+	if err != nil {
+		return err
+	}
+	l.tokenLock = written
+	const shared = true               // callers must be able to read the file
+	_ = durable.Lock(written, shared) // the server also works on a file system without locks
 	return nil
+}
+
+func isLocked(name string) bool {
+	f, err := os.Open(name)
+	if err != nil {
+		return false
+	}
+	const shared = false
+	err = durable.Lock(f, shared)
+	_ = durable.UnlockAndClose(f)
+	return errors.Is(err, durable.ErrLocked)
 }
 
 func (l *Listener) storedToken() string {
@@ -207,6 +229,11 @@ func (l *Listener) Close() error {
 // removeToken removes the token file if it still holds this listener's token. Call it before the port is released, so
 // that callers send nothing to the next program that binds the port.
 func (l *Listener) removeToken() error {
+	if l.tokenLock == nil { // a refused file may be a pipe, and reading that would block
+		return nil
+	}
+	_ = durable.UnlockAndClose(l.tokenLock)
+	l.tokenLock = nil
 	if l.storedToken() != l.Guard.Token {
 		return nil
 	}

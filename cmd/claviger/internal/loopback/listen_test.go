@@ -57,7 +57,7 @@ func TestUnixSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	killed.socket.(*net.UnixListener).SetUnlinkOnClose(false)
-	if err := errors.Join(killed.socket.Close(), os.Chmod("token", 0o644)); err != nil {
+	if err := errors.Join(killed.socket.Close(), killed.tokenLock.Close(), os.Chmod("token", 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	l, err := Listen("proxy", "unix:socket", "token")
