@@ -46,7 +46,8 @@ type receipt struct {
 // storedSecret is what is known about a secret in the cluster. Its zero value describes one that was never stored.
 type storedSecret struct {
 	api.SecretInfo
-	receipt receipt
+	policyID string
+	receipt  receipt
 }
 
 func (s storedSecret) isPresent() bool { return s.Version > 0 && !s.Deleted }
@@ -132,7 +133,7 @@ func (p *publisher) listStoredSecrets(ctx context.Context, policyID string) (map
 		if err != nil {
 			return nil, err
 		}
-		s := storedSecret{SecretInfo: info}
+		s := storedSecret{SecretInfo: info, policyID: policyID}
 		text, _ := os.ReadFile(file)
 		// A receipt counts as missing if it is damaged, or if a recovery has lost its version.
 		if json.Unmarshal(text, &s.receipt) != nil || s.receipt.Version > info.Version {
@@ -143,12 +144,15 @@ func (p *publisher) listStoredSecrets(ctx context.Context, policyID string) (map
 	return stored, nil
 }
 
-// checkSecrets fails if a service would lack a secret or a variable, or if a deleted secret would return.
+// checkSecrets fails if a service would lack a secret or a variable, or if a deleted or replaced value would return.
 func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 	for _, name := range slices.Sorted(maps.Keys(p.values)) {
 		if stored[name].Deleted {
 			return fmt.Errorf("the secret %s/%s has been DELETED, so it was not stored again.\nTo store a new value on purpose, use 'claviger secret put'", p.policy, name)
 		}
+	}
+	if err := p.checkFileIsCurrent(stored[container.VariablesSecret]); err != nil {
+		return err
 	}
 	for _, needed := range p.neededSecrets() {
 		if needed.Name == container.VariablesSecret {
@@ -160,6 +164,34 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 		}
 	}
 	return nil
+}
+
+// checkFileIsCurrent refuses an edited --env-file if the secret has changed too. The file's other lines could bring
+// back a password that somebody has replaced.
+func (p *publisher) checkFileIsCurrent(s storedSecret) error {
+	v := p.values[container.VariablesSecret]
+	if v == nil || s.receipt.Version == 0 || s.receipt.Version == s.Version {
+		return nil
+	}
+	hash, err := v.receiptHash(s.policyID, s.Name)
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(hash, s.receipt.Hash) { // it is not stored again
+		return nil
+	}
+	file, err := receiptFile(s.policyID, s.Name)
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("%s could undo version %d of the secret %s/%s, which was stored since you published version %d.\n"+
+		"To keep that version, leave out --env-file. To replace it, bring ALL values in your file up to date, "+
+		"delete the record %s, and repeat the command", v.file, s.Version, p.policy, s.Name, s.receipt.Version, file)
+}
+
+func (v *secretValue) receiptHash(policyID, name string) ([]byte, error) {
+	salt := []byte("claviger/publish-receipt/v1 " + policyID + name)
+	return pbkdf2.Key(sha256.New, string(v.content), salt, receiptRounds, sha256.Size)
 }
 
 // singleVariables returns the variables that have a secret env.NAME, or are about to get one.
@@ -189,6 +221,9 @@ func (p *publisher) checkVariables(needed neededSecret, stored map[string]stored
 			}
 		}
 		known = append(known, given.variables...)
+		if dropped := listMissing(present.receipt.Variables); dropped != "" {
+			p.warn(given.file + " DROPS variables that the running guest or an earlier image may need: " + dropped)
+		}
 		source = given.file
 		advice = "Add a line NAME=value for each, and repeat the command"
 	case present.receipt.Version == present.Version:
@@ -233,7 +268,7 @@ func (p *publisher) storeSecrets(ctx context.Context, target *deployment) error 
 	for _, name := range slices.Sorted(maps.Keys(p.values)) {
 		v := p.values[name]
 		old := stored[name]
-		hash, err := pbkdf2.Key(sha256.New, string(v.content), []byte("claviger/publish-receipt/v1 "+state.Policy+name), receiptRounds, sha256.Size)
+		hash, err := v.receiptHash(state.Policy, name)
 		if err != nil {
 			return err
 		}
@@ -274,10 +309,15 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 	if old.isPresent() {
 		says = append(says, fmt.Sprintf("it REPLACES all of version %d, also for the running guest when a service restarts", old.Version))
 	}
+	if old.isPresent() && old.receipt.Version != old.Version {
+		says = append(says, "that version was stored elsewhere, so check that your file does not bring back older values")
+	}
 	if err := p.confirm(ctx, "Store the secret "+p.policy+"/"+name, says); err != nil {
 		return err
 	}
-	version, warnings, err := secret.Put(ctx, p.cluster, p.key, secret.Write{Policy: p.policy, PolicyID: policyID, Name: name, Format: v.format, Value: v.content})
+	version, warnings, err := secret.Put(ctx, p.cluster, p.key, secret.Write{
+		Policy: p.policy, PolicyID: policyID, Name: name, Format: v.format, Value: v.content, Expected: &old.Version,
+	})
 	if err != nil {
 		return err
 	}
