@@ -285,7 +285,7 @@ func checkConsolePage(ctx context.Context, t *testing.T, url, save string) error
 		}
 		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
 			"Refused build: C:", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
-			"A change to the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
+			"A revocation in the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
 		if save == "" {
 			want = append(want, hostileMarkup, `says: "reason `+hostileMarkup, "missing "+hostileMarkup, "outcome "+hostileMarkup, "function "+hostileMarkup, "id "+hostileMarkup, "refusal "+hostileMarkup, "1 of 2 hosts are ready", "__proto__")
 		}

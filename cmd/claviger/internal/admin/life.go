@@ -1,11 +1,17 @@
 package admin
 
 import (
+	"context"
 	"fmt"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // Life describes a policy with its history and its pending statements. It is the output of 'claviger policy show'.
@@ -21,6 +27,62 @@ type Life struct {
 	History    []statementSummary `json:"history"` // oldest first
 	Open       []statementSummary `json:"open"`
 	Forgotten  uint64             `json:"forgotten"` // the number of old statements that the cluster no longer stores
+
+	Unconfirmed bool `json:"unconfirmed,omitempty"` // see UnconfirmedCaution
+}
+
+// UnconfirmedCaution tells the reader of a policy that it awaits its repair.
+func UnconfirmedCaution(name string) string {
+	return "a recovery may have lost changes of " + name + ", including revocations; " +
+		"its approvers must confirm it with 'claviger repair'"
+}
+
+func isUnconfirmed(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
+	if v.Now.Level < state.LevelRegisters { // such a cluster has no confirmations
+		return false, nil
+	}
+	return awaitsConfirmation(ctx, v, policy)
+}
+
+// ListedPolicy is a line in the list of a team's policies.
+type ListedPolicy struct {
+	api.PolicyLine
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
+}
+
+// Lister lists policies, and marks the unconfirmed ones. That takes a request for each, so it remembers the confirmed
+// ones, which stay so until the next recovery. The zero value is ready for concurrent use.
+type Lister struct {
+	confirmedIn sync.Map // an epoch for each policy's id
+}
+
+// List returns the policies of a team that r may read.
+func (l *Lister) List(ctx context.Context, r *Reader, team string) ([]ListedPolicy, error) {
+	lines, err := r.List(ctx, team)
+	if err != nil {
+		return nil, err
+	}
+	list := make([]ListedPolicy, len(lines))
+	err = r.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		for i, line := range lines {
+			list[i].PolicyLine = line
+			if epoch, _ := l.confirmedIn.Load(line.ID); epoch == v.Now.Epoch {
+				continue
+			}
+			list[i].Unconfirmed, err = isUnconfirmed(ctx, v, line.ID)
+			if err != nil {
+				return connect.Unreached(err)
+			}
+			if !list[i].Unconfirmed {
+				l.confirmedIn.Store(line.ID, v.Now.Epoch)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return list, nil
 }
 
 // statementSummary describes a statement that was applied, or that is pending.
@@ -34,10 +96,24 @@ type statementSummary struct {
 	Rejected  []string   `json:"rejected,omitempty"`
 	Expires   string     `json:"expires,omitempty"`
 	Backup    bool       `json:"accepts_backup,omitempty"` // a pending statement that must be signed with --accept-all
+
+	Expired bool `json:"expired,omitempty"` // the cluster lists such a proposal until it receives the next signature
+	Revokes bool `json:"revokes,omitempty"` // a proposal that takes away a build, an approver or a writer
 }
 
-// LifeOf describes a policy. events is its verified history, and level is the cluster's feature level.
-func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
+// IsAnsweredBy reports whether a key has signed or rejected the statement.
+func (s *statementSummary) IsAnsweredBy(key govern.Key) bool {
+	return slices.ContainsFunc(slices.Concat(s.Signed, s.Rejected), func(name string) bool {
+		return name == key.Fingerprint() || strings.HasSuffix(name, "("+key.Fingerprint()+")") // see keyNames
+	})
+}
+
+// LifeOf describes a policy. events is its verified history.
+func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern.Event) (*Life, error) {
+	unconfirmed, err := isUnconfirmed(ctx, v, p.ID)
+	if err != nil {
+		return nil, connect.Unreached(err)
+	}
 	current := govern.InForce(events)
 	life := &Life{
 		ID:         p.ID.String(),
@@ -51,6 +127,8 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 		History:    []statementSummary{},
 		Open:       []statementSummary{},
 		Forgotten:  p.Accepted - uint64(len(events)),
+
+		Unconfirmed: unconfirmed,
 	}
 
 	var old *govern.Document
@@ -69,7 +147,7 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 	}
 
 	for _, o := range p.Open {
-		open, err := summarizePending([]byte(o.Statement), o.Signatures, o.Rejected, events, level)
+		open, err := summarizePending(v, o, events)
 		if err != nil {
 			return nil, err
 		}
@@ -78,8 +156,9 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 	return life, nil
 }
 
-// summarizePending describes a pending statement, and verifies its signatures. rejectedBy holds public keys in SSH wire format.
-func summarizePending(text []byte, signatures, rejectedBy [][]byte, history []govern.Event, level uint64) (statementSummary, error) {
+// summarizePending describes a pending statement, and verifies its signatures.
+func summarizePending(v *connect.View, open api.PolicyProposal, history []govern.Event) (statementSummary, error) {
+	text := []byte(open.Statement)
 	current := govern.InForce(history)
 	st, err := govern.Parse(text)
 	if err != nil {
@@ -88,19 +167,21 @@ func summarizePending(text []byte, signatures, rejectedBy [][]byte, history []go
 	summary := statementSummary{
 		Kind:      string(st.Kind),
 		Statement: govern.Hash(text).String(),
-		Says:      explainProposal(st, history, level),
+		Says:      explainProposal(st, history, v.Now.Level),
 		Signed:    []string{},
 		Expires:   st.Expires,
 		Backup:    st.AcceptsMany(),
+		Expired:   st.Expired(v.Target.Now()),
+		Revokes:   st.Kind == govern.Change && lacksRemoval(current, st.Document, current),
 	}
-	for _, raw := range signatures {
+	for _, raw := range open.Signatures {
 		key, err := govern.Verify(text, raw)
 		if err != nil {
 			return statementSummary{}, err
 		}
 		summary.Signed = append(summary.Signed, keyNames([]govern.Key{key}, current)...)
 	}
-	for _, wire := range rejectedBy {
+	for _, wire := range open.Rejected {
 		if key, err := govern.ParseWire(wire); err == nil {
 			summary.Rejected = append(summary.Rejected, keyNames([]govern.Key{key}, current)...)
 		}

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -20,6 +22,7 @@ func mergeUsage(total, u *api.Usage) *api.Usage {
 		return u
 	}
 	total.More += u.More
+	total.Forgotten = total.Forgotten || u.Forgotten
 	for _, w := range u.Evidence {
 		at := slices.IndexFunc(total.Evidence, func(o api.PolicyWitness) bool { return sameEvidence(o, w) })
 		if at < 0 {
@@ -37,9 +40,10 @@ func mergeUsage(total, u *api.Usage) *api.Usage {
 
 // sameEvidence reports whether two nodes describe the same build and TCB, with the same verdicts.
 func sameEvidence(a, b api.PolicyWitness) bool {
-	sameTCB := a.Status == b.Status && a.SVN == b.SVN
-	sameVerdicts := a.Allowed == b.Allowed && a.Would == b.Would
-	return reflect.DeepEqual(a.Build, b.Build) && sameTCB && sameVerdicts
+	sameTCB := a.Status == b.Status && a.SVN == b.SVN && slices.Equal(a.Advisories, b.Advisories)
+	sameVerdicts := a.Allowed == b.Allowed && a.Would == b.Would && reflect.DeepEqual(a.Failures, b.Failures)
+	sameBuild := reflect.DeepEqual(a.Build, b.Build) && a.Signer == b.Signer && a.Product == b.Product
+	return sameBuild && sameTCB && sameVerdicts
 }
 
 // Trial describes how a change of a policy would affect the workloads that recently obtained keys.
@@ -54,6 +58,8 @@ type Trial struct {
 	Missing []string `json:"missing,omitempty"` // the slots of the nodes that did not answer, whose workloads are not listed
 
 	NarrowsKeys bool `json:"narrows_keys,omitempty"` // see KeyRulesCaution
+
+	Incomplete []string `json:"incomplete,omitempty"` // the other reasons why more workloads may lose access
 }
 
 // KeyRulesCaution explains why the losses of a change to the rules for keys or certificates cannot be listed.
@@ -78,7 +84,7 @@ func narrowsKeyRules(old, d *govern.Document) bool {
 func (r *Reader) Try(ctx context.Context, d *govern.Document) (*Trial, error) {
 	p, u, err := r.LookUpUsage(ctx, d.Policy, d)
 	if p == nil && Code(err) == CodeNotFound {
-		t := TrialOf(d.Policy, &clusterUsage{Usage: &api.Usage{}})
+		t := groupWorkloads(d.Policy, &clusterUsage{Usage: &api.Usage{}})
 		t.New = true
 		return t, nil
 	}
@@ -89,13 +95,61 @@ func (r *Reader) Try(ctx context.Context, d *govern.Document) (*Trial, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := TrialOf(d.Policy, u)
-	t.NarrowsKeys = narrowsKeyRules(govern.InForce(history), d)
-	return t, nil
+	return TrialOf(govern.InForce(history), d, u), nil
 }
 
-// TrialOf groups the workloads in u by whether they would lose, gain or keep access.
-func TrialOf(policy string, u *clusterUsage) *Trial {
+// TrialOf describes the change from the document old to d. The nodes have evaluated u against d.
+func TrialOf(old, d *govern.Document, u *clusterUsage) *Trial {
+	t := groupWorkloads(d.Policy, u)
+	t.NarrowsKeys = narrowsKeyRules(old, d)
+	if !narrowsAccess(old, d) {
+		return t
+	}
+	if u.Forgotten {
+		t.Incomplete = append(t.Incomplete, "a node has forgotten evidence: its table was full, or it runs 0.12.0 or older")
+	}
+	if u.More > 0 {
+		t.Incomplete = append(t.Incomplete, "a node's list was truncated")
+	}
+	for i, use := range u.Uses {
+		isSameBuild := func(later api.PolicyUse) bool { return reflect.DeepEqual(use.Build, later.Build) }
+		if !slices.ContainsFunc(u.Uses[i+1:], isSameBuild) {
+			t.addRecordedUse(use, u.Evidence, *old, *d)
+		}
+	}
+	return t
+}
+
+// addRecordedUse judges a build from the replicated state, as far as the nodes lack its evidence, as after a restart.
+// The record has only measurements, so it cannot show whether the build meets other requirements.
+func (t *Trial) addRecordedUse(use api.PolicyUse, evidence []api.PolicyWitness, old, d govern.Document) {
+	build := buildmatch.OfUsage(use.Build)
+	isForOtherBuild := func(entry govern.Alternative) bool {
+		return buildmatch.Compare(entry, build).Verdict == buildmatch.Contradicts
+	}
+	old.Allow = slices.DeleteFunc(slices.Clone(old.Allow), isForOtherBuild)
+	d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), isForOtherBuild)
+	for _, w := range evidence {
+		if seen := buildmatch.OfRecord(w.Build); seen.Includes(build) {
+			// Pods share a record, so the evidence of one says nothing about the entry of another.
+			old.Allow = slices.DeleteFunc(old.Allow, func(entry govern.Alternative) bool {
+				return buildmatch.Compare(entry, seen).Verdict != buildmatch.Contradicts
+			})
+		}
+	}
+	switch {
+	case len(old.Allow) == 0: // the nodes have judged it, or it is revoked already
+	case len(d.Allow) == 0:
+		day, _ := time.Parse(time.DateOnly, use.Day) // an attested node has written it
+		t.Lose = append(t.Lose, api.PolicyWitness{Build: use.Build, Last: day, Allowed: true})
+	case narrowsAccess(&old, &d):
+		t.Incomplete = append(t.Incomplete, fmt.Sprintf("the nodes lack evidence for %s, which last obtained a key on %s",
+			clusterstatus.BuildText(use.Build), use.Day))
+	}
+}
+
+// groupWorkloads groups the workloads in u by whether they would lose, gain or keep access.
+func groupWorkloads(policy string, u *clusterUsage) *Trial {
 	t := &Trial{
 		Policy:  policy,
 		Lose:    []api.PolicyWitness{},
@@ -136,16 +190,42 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 		return
 	}
 
-	p.Loses = TrialOf(p.Name, seen).Lose
-	p.LosesIncomplete = len(seen.missing) > 0 || seen.More > 0
-	for _, w := range p.Loses {
-		p.Says = append(p.Says, fmt.Sprintf("LOSES access: %s, which last obtained a key at %s", clusterstatus.BuildText(w.Build), w.Last.Format(time.RFC3339)))
+	trial := TrialOf(p.InForce, p.Document, seen)
+	doubts := trial.Incomplete
+	if len(trial.Missing) > 0 {
+		doubts = append(doubts, "a node did not answer")
 	}
-	if p.LosesIncomplete {
-		p.Says = append(p.Says, "more workloads may lose access: a node did not answer, or its list was truncated")
-	} else if len(p.Loses) == 0 {
+	p.Loses = trial.Lose
+	p.LosesIncomplete = len(doubts) > 0
+	for _, w := range p.Loses {
+		p.Says = append(p.Says, "LOSES access: "+LossText(w))
+	}
+	for _, doubt := range doubts {
+		p.Says = append(p.Says, "more workloads may lose access: "+doubt)
+	}
+	if len(doubts) == 0 && len(p.Loses) == 0 {
 		p.Says = append(p.Says, "no workload that has used this policy since the nodes started loses access")
 	}
+}
+
+// LossText describes a workload that loses access. It adds the failed clause, unless the measurements that it shows
+// are the cause. A workload without a TCB status comes from the replicated state, which has only the day.
+func LossText(w api.PolicyWitness) string {
+	text := clusterstatus.BuildText(w.Build) + ", which last obtained a key "
+	if w.Status == "" {
+		return text + "on " + w.Last.Format(time.DateOnly)
+	}
+	text += "at " + w.Last.Format(time.RFC3339)
+	causes := refusal.DespiteListedCode(w.Failures)
+	for _, f := range w.Failures {
+		if slices.Contains([]string{"S", "PROD", "SNPKEY", "RTMR0", "RTMR3"}, f.Clause) {
+			causes = append(causes, f)
+		}
+	}
+	if len(causes) == 0 {
+		return text
+	}
+	return fmt.Sprintf("%s (%s: want %s, got %s)", text, causes[0].Clause, causes[0].Want, causes[0].Got)
 }
 
 // narrowsAccess reports whether d may refuse evidence that old accepts. A new entry can do that too, because its min_svn also

@@ -25,7 +25,7 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	if !errors.Is(err, away) || u == nil {
 		t.Fatalf("node b does not answer: got %+v, %v; want the partial usage and the node's error", u, err)
 	}
-	trial := TrialOf("acme/orders", u)
+	trial := groupWorkloads("acme/orders", u)
 	raw, err := json.Marshal(trial)
 	if err != nil || !strings.Contains(string(raw), `"missing":["b"]`) {
 		t.Errorf("the preview as JSON = %s, %v; want node b listed as missing", raw, err)
@@ -51,6 +51,35 @@ func TestNarrowerCertificatesAreNotCalledHarmless(t *testing.T) {
 	} {
 		if got := narrowsKeyRules(old, &govern.Document{Certificates: tc.certificates}); got != tc.want {
 			t.Errorf("%s: counts as narrower = %t, want %t", tc.name, got, tc.want)
+		}
+	}
+}
+
+func TestTrialSaysWhenItMayBeIncomplete(t *testing.T) {
+	t.Parallel()
+	pod := func(id string) govern.Alternative {
+		return govern.Alternative{TDX: &govern.TDX{MRTD: "aa", ConfigID: id}}
+	}
+	old := &govern.Document{Allow: []govern.Alternative{pod("01"), pod("02")}}
+	sawPod := func(id string) *api.Usage {
+		return &api.Usage{
+			Uses:     []api.PolicyUse{{Build: api.Build{TEE: "tdx", Measurement: "aa"}}},
+			Evidence: []api.PolicyWitness{{Build: api.Build{TEE: "tdx", Measurement: "aa", ConfigID: id}}},
+		}
+	}
+	for _, c := range []struct {
+		name  string
+		usage *api.Usage
+		want  int
+	}{
+		{"the second node has forgotten", mergeUsage(&api.Usage{}, &api.Usage{Forgotten: true}), 1},
+		{"a truncated list", &api.Usage{More: 1}, 1},
+		{"only the pod that stays was seen", sawPod("01"), 1},
+		{"the revoked pod was seen", sawPod("02"), 0},
+	} {
+		trial := TrialOf(old, &govern.Document{Allow: old.Allow[:1]}, &clusterUsage{Usage: c.usage})
+		if len(trial.Incomplete) != c.want {
+			t.Errorf("%s: incomplete = %q, want %d reasons", c.name, trial.Incomplete, c.want)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 )
 
 func TestEveryRouteNeedsTheTokenAndRefusesBrowsers(t *testing.T) {
-	c := &caller{t: t, handler: new(server).newHandler(loopback.Guard{Token: testToken, OverTCP: true})}
+	c := &caller{t: t, handler: (&server{log: quiet}).newHandler(loopback.Guard{Token: testToken, OverTCP: true})}
 	fill := strings.NewReplacer("{team}", "acme", "{name}", "shop", "{hash}", measurementOf("any"))
 	for name := range listOperations() {
 		method, path, _ := strings.Cut(fill.Replace(name), " ")

@@ -175,7 +175,7 @@ func compareFields(t *testing.T, path string, goType reflect.Type, schema object
 	case goType.Kind() == reflect.Slice:
 		compareFields(t, path, goType.Elem(), objectAt(schema, "items"))
 	case goType.Kind() == reflect.Struct:
-		neverSet := []string{"Policy.versions.used", "Policy.versions.holders"}
+		neverSet := []string{"Policy.versions.used", "Policy.versions.holders", "SecretList.secrets.index"}
 		var want []string
 		for _, field := range reflect.VisibleFields(goType) {
 			tag, _, _ := strings.Cut(field.Tag.Get("json"), ",")

@@ -81,13 +81,19 @@ func newTeamReply(team api.TeamUse) *teamReply {
 }
 
 type policyListReply struct {
-	Policies []api.PolicyLine `json:"policies"`
+	Policies []admin.ListedPolicy `json:"policies"`
 	withWarnings
 }
 
 func (r *request) listPolicies(ctx context.Context) (reply, error) {
-	list, err := r.newReader().List(ctx, r.team)
-	return &policyListReply{Policies: list}, err
+	list, err := new(admin.Lister).List(ctx, r.newReader(), r.team)
+	out := &policyListReply{Policies: list}
+	for _, p := range list {
+		if p.Unconfirmed {
+			out.addWarnings(admin.UnconfirmedCaution(p.Name))
+		}
+	}
+	return out, err
 }
 
 type policyReply struct {
@@ -106,7 +112,10 @@ func (r *request) getPolicy(ctx context.Context) (reply, error) {
 		}
 		out.Last = p.Last
 		out.Versions = admin.VersionsOf(&p, events, &api.Usage{})
-		out.Life, err = admin.LifeOf(&p, events, v.Now.Level)
+		out.Life, err = admin.LifeOf(ctx, v, &p, events)
+		if err == nil && out.Unconfirmed {
+			out.addWarnings(admin.UnconfirmedCaution(p.Name))
+		}
 		return err
 	})
 	return out, err

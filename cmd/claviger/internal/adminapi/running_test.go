@@ -80,6 +80,8 @@ func TestRestoreWhileTheServerRuns(t *testing.T) {
 
 		s.alice.get("/v1/status").wantField("epoch", 3)
 		s.alice.get(shopPath).wantField("document.allow.0.sgx.enclave", measurementOf("old"))
+		s.alice.get(shopPath).wantField("unconfirmed", true).wantFieldContains("warnings", "claviger repair")
+		s.alice.get("/v1/policies/acme").wantField("policies.0.unconfirmed", true)
 		s.alice.approveStatement(earlier).wantProblem("409 stale")
 		s.bob.previewChange(rotateRequest).wantProblem("409 journal_ahead")
 		s.alice.previewChange(rotateRequest).wantProblem("409 unconfirmed") // her journal does not show that the revocation was applied

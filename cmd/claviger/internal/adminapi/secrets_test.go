@@ -71,3 +71,17 @@ func TestRefusedCallsAreLoggedWithoutTheirContent(t *testing.T) {
 		s.wantLogLines("hunter2", 0)
 	})
 }
+
+func TestEmptyWritersMeanNone(t *testing.T) {
+	withCluster(t, 1, func(s *testCluster) {
+		document := objectAt(parseJSON(toJSON(documentAllowing("old"))))
+		document["policy"] = "acme/web"
+		plan := func() response {
+			return s.alice.post("/v1/policies/acme/web/plans", toJSON(object{"create": document}))
+		}
+		document["writers"] = []string{}
+		plan().wantField("state", "planned").wantField("document.writers", nil)
+		document["keys"] = []string{}
+		plan().wantProblem("400 invalid")
+	})
+}

@@ -16,6 +16,7 @@ type pendingChange struct {
 	needs             int      // how many more signatures are needed
 	missing           []string // the approvers who have neither signed nor rejected it
 	backup            bool     // the statement accepts the restore of a backup
+	revokes           bool     // it takes away a build, an approver or a writer
 }
 
 // changesOf returns the open statements in a policy's history, each with the approvers who can still sign it.
@@ -24,11 +25,15 @@ func changesOf(life *admin.Life) (all []pendingChange) {
 		return nil
 	}
 	for _, open := range life.Open {
+		if open.Expired {
+			continue
+		}
 		c := pendingChange{
 			policy:    life.Name,
 			statement: open.Statement,
 			says:      open.Says,
 			backup:    open.Backup,
+			revokes:   open.Revokes,
 			needs:     int(life.Document.Approvers.Threshold),
 		}
 		for _, text := range life.Document.Approvers.Keys {
@@ -62,12 +67,40 @@ func (c *pendingChange) toFinding() finding {
 	}
 	needed := max(1, c.needs) // the statement is still open, so never report that it needs no signature
 	signatures := countOf(needed, "more signature", "more signatures")
+	subject := "A change to"
+	if c.revokes {
+		subject = "A revocation in"
+	}
 	return finding{
 		Grade:   gradeAsks,
-		What:    fmt.Sprintf("A change to the policy %s needs %s.", c.policy, signatures),
+		What:    fmt.Sprintf("%s the policy %s needs %s.", subject, c.policy, signatures),
 		Why:     "It can be signed by " + strings.Join(c.missing, " or ") + ".",
 		For:     c.says,
 		Do:      "Read the change in the Policies view. To approve it:",
 		Command: command,
 	}
+}
+
+// unconfirmedFindings returns a finding for each team whose policies await their repair.
+func unconfirmedFindings(teams []teamPolicies) (all []finding) {
+	for _, t := range teams {
+		var names []string
+		for _, p := range t.Policies {
+			if p.Unconfirmed {
+				names = append(names, p.Name)
+			}
+		}
+		if len(names) == 0 {
+			continue
+		}
+		all = append(all, finding{
+			Grade:   gradeStops,
+			What:    "Policies of the team " + t.Team + " are unconfirmed after a recovery.",
+			Why:     "They may allow revoked builds again, and their secrets cannot be read.",
+			For:     names,
+			Do:      "The approvers of each policy must repair it. For the first one:",
+			Command: "claviger repair " + names[0] + " --key YOUR_KEY",
+		})
+	}
+	return all
 }

@@ -61,16 +61,34 @@ func TestChangesOf(t *testing.T) {
 }
 
 func TestPoliciesThatAreLeftOutAreCounted(t *testing.T) {
-	team := teamPolicies{Policies: []api.PolicyLine{{Name: "shop/quiet"}}}
+	line := func(name string, open uint64) admin.ListedPolicy {
+		return admin.ListedPolicy{PolicyLine: api.PolicyLine{Name: name, Open: open}}
+	}
+	team := teamPolicies{Policies: []admin.ListedPolicy{line("shop/quiet", 0)}}
 	for i := range maxChanges {
-		team.Policies = append(team.Policies, api.PolicyLine{Name: fmt.Sprint("shop/", i), Open: 1})
+		team.Policies = append(team.Policies, line(fmt.Sprint("shop/", i), 1))
 	}
 	if open, leftOut := withOpenChanges([]teamPolicies{team}); len(open) != maxChanges || leftOut != "" {
 		t.Errorf("at the limit: got %d policies and the note %q, want all and no note", len(open), leftOut)
 	}
-	more := teamPolicies{Policies: []api.PolicyLine{{Name: "bank/vault", Open: 2}}}
+	more := teamPolicies{Policies: []admin.ListedPolicy{line("bank/vault", 2)}}
 	open, leftOut := withOpenChanges([]teamPolicies{team, more})
 	if len(open) != maxChanges || !strings.HasPrefix(leftOut, "21 policies") || !strings.Contains(leftOut, "bank/vault") {
 		t.Errorf("one above the limit: got %d policies and the note %q, want %d and a note that names bank/vault", len(open), leftOut, maxChanges)
+	}
+}
+
+func TestOverviewNamesRevocationsAndUnconfirmedPolicies(t *testing.T) {
+	var life admin.Life
+	if err := json.Unmarshal([]byte(`{"document": {}, "open": [{"expired": true}, {"revokes": true}]}`), &life); err != nil {
+		t.Fatal(err)
+	}
+	if got := changesOf(&life); len(got) != 1 || !strings.HasPrefix(got[0].toFinding().What, "A revocation") {
+		t.Errorf("changes = %+v, want only the revocation", got)
+	}
+	policies := []admin.ListedPolicy{{}, {PolicyLine: api.PolicyLine{Name: "acme/shop"}, Unconfirmed: true}}
+	got := unconfirmedFindings([]teamPolicies{{Policies: policies[:1]}, {Policies: policies}})
+	if len(got) != 1 || !slices.Equal(got[0].For, []string{"acme/shop"}) {
+		t.Errorf("findings = %+v, want one for acme/shop", got)
 	}
 }

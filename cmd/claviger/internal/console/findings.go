@@ -45,6 +45,7 @@ type observations struct {
 	nodes        []reading // from the nodes' admin addresses
 	dev          bool      // all daemons are in the process of 'claviger dev'
 	changes      []pendingChange
+	unconfirmed  []finding // policies that await their repair
 	blocked      []finding // workloads that are refused a key version
 	unreadReason string    // why some changes may be missing
 }
@@ -76,6 +77,7 @@ func (s *observations) findings(now time.Time, names map[string]string) []findin
 	// So far, only an outage of the cluster or of the database has entries in For. outage is the index of that finding, or -1.
 	outage := slices.IndexFunc(all, func(f finding) bool { return len(f.For) > 0 })
 	if !clusterDown && s.clusterErr == nil {
+		all = append(all, s.unconfirmed...)
 		all = append(all, s.blocked...)
 	}
 	all = append(all, s.hostFindings(clusterDown, names)...)

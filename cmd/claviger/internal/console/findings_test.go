@@ -112,7 +112,7 @@ func TestFindings(t *testing.T) {
 		})}}, "harms Calls of project bb0000000000… wait for commits of other hosts: 20 conflicting commits; harms Asynchronous calls of project passwords have been queued since 02:00 UTC: up to 8 calls"},
 		"no policies":              {observations{cluster: clusterView(""), unreadReason: "denied"}, "harms This page cannot read all policies"},
 		"no policies in an outage": {observations{cluster: clusterView("bc"), unreadReason: "denied"}, "stops The cluster has lost its quorum: apps that ask for keys"},
-		"a pending policy change": {observations{cluster: clusterView("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
+		"a pending policy change": {observations{cluster: clusterView("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false, false}}},
 			"harms Node b does not answer; asks A change to the policy acme/orders needs 1 more signature: raises min_svn"},
 	} {
 		var got []string

@@ -30,6 +30,7 @@ import (
 // consoleReader collects the data that the page shows. Its get methods serve the routes below /data/.
 type consoleReader struct {
 	admin.Reader
+	lister       admin.Lister
 	teams        []string
 	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
@@ -209,16 +210,16 @@ func (r *consoleReader) getFindings(*http.Request) (any, error) {
 
 // teamPolicies is a team on the page.
 type teamPolicies struct {
-	Team     string           `json:"team"`
-	Policies []api.PolicyLine `json:"policies"`
-	Problem  string           `json:"problem,omitempty"`
+	Team     string               `json:"team"`
+	Policies []admin.ListedPolicy `json:"policies"`
+	Problem  string               `json:"problem,omitempty"`
 }
 
 func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 	teams := []teamPolicies{}
 	unread := "" // why some pending changes may be missing
 	for _, team := range r.teams {
-		list, err := r.List(req.Context(), team)
+		list, err := r.lister.List(req.Context(), &r.Reader, team)
 		t := teamPolicies{Team: team, Policies: list}
 		if err != nil {
 			t.Problem = cli.Plain(err.Error())
@@ -237,6 +238,7 @@ func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 	if req.Context().Err() == nil {
 		r.updateObserved(func(s *observations) {
 			s.changes = changes
+			s.unconfirmed = unconfirmedFindings(teams)
 			s.unreadReason = unread
 		})
 	}
@@ -274,7 +276,7 @@ func (r *consoleReader) readChanges(ctx context.Context, open []string) (all []p
 			if err != nil {
 				return err
 			}
-			life, err := admin.LifeOf(&p, events, v.Now.Level)
+			life, err := admin.LifeOf(ctx, v, &p, events)
 			if err != nil {
 				return err
 			}
@@ -308,7 +310,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 			return err
 		}
 		p = found
-		out.Policy, err = admin.LifeOf(&p, events, v.Now.Level)
+		out.Policy, err = admin.LifeOf(ctx, v, &p, events)
 		return err
 	})
 	if err != nil {
@@ -328,7 +330,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 		out.SecretsProblem = cli.Plain(err.Error())
 	}
 	for _, open := range p.Open {
-		t, err := r.tryProposal(req.Context(), &p, open)
+		t, err := r.tryProposal(req.Context(), &p, out.Policy.Document, open)
 		if err != nil {
 			out.Problem = cli.Plain(err.Error())
 			break
@@ -359,7 +361,9 @@ var errNoKey = errors.New("only approvers can see who would gain or lose access:
 
 // tryProposal returns which workloads would gain or lose access through a proposal. It returns nil for a proposal that
 // contains no policy document.
-func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*admin.Trial, error) {
+func (r *consoleReader) tryProposal(
+	ctx context.Context, p *api.Policy, inForce *govern.Document, open api.PolicyProposal,
+) (*admin.Trial, error) {
 	st, err := govern.Parse([]byte(open.Statement))
 	if err != nil || st.Document == nil {
 		return nil, err
@@ -371,5 +375,5 @@ func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api
 	if err != nil {
 		return nil, err
 	}
-	return admin.TrialOf(p.Name, u), nil
+	return admin.TrialOf(inForce, st.Document, u), nil
 }

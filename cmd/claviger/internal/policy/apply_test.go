@@ -143,8 +143,7 @@ func TestApplyReadsFilesAsPeopleSaveThem(t *testing.T) {
 		text := policyText("shop", "old", "new")
 		s.failOnError(os.Remove("policies/shop.yaml"))
 		s.writeFile("policies/.github/ci.yml", "on: push")
-		s.writeFile("policies/shop.yaml.txt", text)
-		s.expectExit(2, applyFolder+" --json", admin.CodeNoFiles, "shop.yaml.txt is skipped")
+		s.expectExit(2, applyFolder+" --json", admin.CodeNoFiles)
 		for _, saved := range []string{
 			"\ufeff" + strings.ReplaceAll(text, "\n", "\r\n"),
 			"\xff\xfe" + strings.ReplaceAll(text, "", "\x00")[1:],

@@ -1,6 +1,8 @@
 package policy
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -76,8 +78,8 @@ func isFolder(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// findPolicyFiles skips hidden names, such as .github and the lock files of editors. It warns of anything else that it skips
-// although it may hold a policy.
+// findPolicyFiles skips hidden names, such as .github and the lock files of editors. Anything else that may hold a policy
+// is either returned or an error, because success means that every file is in force.
 func findPolicyFiles(s *cli.Streams, dir string) (paths []string, err error) {
 	if !isFolder(dir) {
 		return []string{dir}, nil
@@ -99,13 +101,30 @@ func findPolicyFiles(s *cli.Streams, dir string) (paths []string, err error) {
 			paths = append(paths, below...)
 		case isYAMLName(name):
 			paths = append(paths, path)
-		case isYAMLName(strings.TrimSuffix(name, ".txt")), strings.HasSuffix(name, ".json"):
-			s.Notice("warning: " + path + " is skipped, because its name does not end in .yaml or .yml")
-		case isFolder(path):
-			s.Notice("warning: " + path + " is skipped, because it is a link to a folder")
+		case isYAMLName(strings.TrimSuffix(name, ".txt")), strings.HasSuffix(name, ".json") && resemblesPolicy(s, path):
+			return nil, fmt.Errorf("%s may be a policy, but its name does not end in .yaml or .yml: rename or move it", path)
+		case entry.Type()&(fs.ModeSymlink|fs.ModeIrregular) != 0 && checkRegular(path) != nil:
+			return nil, fmt.Errorf("%s is a link to a folder, or a broken link, so policies could be missed: "+
+				"link each file instead, or remove it", path)
 		}
 	}
 	return paths, nil
+}
+
+// resemblesPolicy tells a policy in JSON, even a malformed one, from files such as cluster.json or a statement.
+func resemblesPolicy(s *cli.Streams, path string) bool {
+	if checkRegular(path) != nil {
+		return false
+	}
+	text, err := s.ReadText(path, maxDocument)
+	if err != nil {
+		return !errors.Is(err, cli.ErrTooLarge)
+	}
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(text, &fields) != nil {
+		return bytes.Contains(text, []byte("approvers"))
+	}
+	return fields["approvers"] != nil || fields["allow"] != nil
 }
 
 func isYAMLName(name string) bool {

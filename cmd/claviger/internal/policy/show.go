@@ -70,7 +70,14 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					_, err := fmt.Fprintf(s.Out, "POLICY:%s\n", p.ID)
 					return err
 				}
+				life, err := admin.LifeOf(ctx, v, &p, events)
+				if err != nil {
+					return err
+				}
 				if document && !s.JSON {
+					if life.Unconfirmed {
+						s.Notice("warning: " + admin.UnconfirmedCaution(p.Name))
+					}
 					text, err := DocumentText(govern.InForce(events))
 					if err != nil {
 						return err
@@ -79,10 +86,6 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					return err
 				}
 
-				life, err := admin.LifeOf(&p, events, v.Now.Level)
-				if err != nil {
-					return err
-				}
 				if s.JSON {
 					useReleasedWording(life)
 				}
@@ -101,12 +104,19 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 func writeLife(w io.Writer, l *admin.Life, history bool) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s, id %s", l.Name, l.ID)
+	if l.Unconfirmed {
+		table.Add("UNCONFIRMED", "%s", admin.UnconfirmedCaution(l.Name))
+	}
 	unavailable := formatUpTo("retired", l.Retired) + formatUpTo("DISABLED", l.Disabled)
 	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, unavailable, l.Constraint)
 	table.List("says", l.Says)
 	for _, o := range l.Open {
 		fmt.Fprintln(w)
-		table.Add("waiting", "%s, %s, until %s", o.Kind, o.Statement, o.Expires)
+		if o.Expired {
+			table.Add("EXPIRED", "%s, %s, was not approved by %s; propose it again", o.Kind, o.Statement, o.Expires)
+		} else {
+			table.Add("waiting", "%s, %s, until %s", o.Kind, o.Statement, o.Expires)
+		}
 		table.List("says", o.Says)
 		table.List("signed by", o.Signed)
 		table.List("rejected by", o.Rejected)

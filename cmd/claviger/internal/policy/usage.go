@@ -26,7 +26,7 @@ func policyDryRunCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dry-run FILE", Short: "Show which workloads would lose access under a changed policy",
 		Long: `Evaluates the policy file against the evidence of workloads that recently obtained keys or polled the cluster. Nodes
-remember only the requests since they started, so also check 'claviger key inventory'.`,
+remember only the evidence since they started, so earlier builds are judged by their recorded measurements.`,
 		Example: "  claviger policy dry-run orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -44,6 +44,9 @@ remember only the requests since they started, so also check 'claviger key inven
 			if failOnLoss && (len(t.Lose) > 0 || len(t.Missing) > 0) {
 				return errors.New("a workload would lose access, or a node did not answer")
 			}
+			if failOnLoss && len(t.Incomplete) > 0 {
+				return errors.New("the list is incomplete, so a workload may lose access")
+			}
 			if failOnLoss && t.NarrowsKeys && len(t.Keep) > 0 {
 				return errors.New("a workload may lose a key or a certificate under the new rules")
 			}
@@ -51,7 +54,7 @@ remember only the requests since they started, so also check 'claviger key inven
 		},
 	}
 	registerReader(&r, s, cmd)
-	cmd.Flags().BoolVar(&failOnLoss, "fail-on-loss", false, "exit with code 1 if a workload would lose access, or a node does not answer")
+	cmd.Flags().BoolVar(&failOnLoss, "fail-on-loss", false, "exit with code 1 if a workload would lose access, or the list is incomplete")
 	return cmd
 }
 
@@ -67,6 +70,10 @@ func writeTrial(w io.Writer, t *admin.Trial) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
+			if x.Status == "" {
+				table.Add(part.name, "%s", admin.LossText(x))
+				continue
+			}
 			table.Add(part.name, "%s, TCB %s, %s, last seen at %s",
 				clusterstatus.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
@@ -77,11 +84,12 @@ func writeTrial(w io.Writer, t *admin.Trial) {
 	if len(t.Missing) > 0 {
 		table.Add("NO ANSWER", "from %s: workloads that obtained keys there may also lose access", strings.Join(t.Missing, ", "))
 	}
+	table.List("INCOMPLETE", t.Incomplete)
 	if t.NarrowsKeys {
 		table.Add("NOT CHECKED", "%s", admin.KeyRulesCaution)
 	}
 	workloads := len(t.Lose) + len(t.Gain) + len(t.Keep)
-	if workloads == 0 && len(t.Missing) == 0 {
+	if workloads == 0 && len(t.Missing) == 0 && len(t.Incomplete) == 0 {
 		fmt.Fprintln(w, "\nNo workload has used this policy since the nodes started.")
 	}
 	if t.More > 0 {

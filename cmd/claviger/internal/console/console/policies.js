@@ -15,6 +15,8 @@ import {
  * @property {Workload[]} keep
  * @property {number} more
  * @property {string[]} [missing] The nodes that did not answer.
+ * @property {string[]} [incomplete] The other reasons why more workloads may lose access.
+ * @property {boolean} [narrows_keys]
  */
 /**
  * @typedef {object} Statement An accepted statement of a policy, or an open proposal.
@@ -24,6 +26,7 @@ import {
  * @property {string[]} signed
  * @property {string[]} [rejected]
  * @property {string} [expires]
+ * @property {boolean} [expired]
  * @property {boolean} [accepts_backup]
  * @property {string} [time]
  * @property {number} [number]
@@ -39,6 +42,7 @@ import {
  * @property {{certificates?: {dns?: string[], lifetime?: string}}} document
  * @property {Statement[]} history
  * @property {Statement[]} open
+ * @property {boolean} [unconfirmed]
  */
 /**
  * @typedef {object} Inventory The key versions of a policy, and the builds that have obtained them.
@@ -59,7 +63,7 @@ import {
  * @property {string} [secrets_problem]
  * @property {string} same_cluster The flags that make a command use the same cluster as the console.
  */
-/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicySummary */
+/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number, unconfirmed?: boolean}} PolicySummary */
 /** @typedef {{team: string, policies: PolicySummary[] | null, problem?: string}} Team */
 
 /** The name of the first policy that waits for approvals, or else of the first policy. */
@@ -73,7 +77,7 @@ function policyTable({ policies, problem }) {
 	if (problem) return el('p', 'bad', problem);
 	if (!policies?.length) return el('p', 'card quiet', 'The team has no policy that your key may read.');
 	const rows = policies.map((policy) => [
-		link(`policies/${policy.name}`, policy.name),
+		link(`policies/${policy.name}`, policy.unconfirmed ? `${policy.name} (UNCONFIRMED)` : policy.name),
 		policy.open ? el('span', 'care', String(policy.open)) : 'none',
 		String(policy.accepted),
 		String(policy.counter),
@@ -177,6 +181,7 @@ export function changeList(lines, fullHashes) {
 /** @param {Workload} workload */
 function workloadItem(workload) {
 	const { svn, tcb_status: status, releases, last, failures } = workload;
+	if (!status) return el('li', '', describeBuild(workload), `, last seen on ${last.slice(0, 10)}`);
 	const version = svn === undefined ? '' : `, security version ${svn}`;
 	const reasons = (failures ?? []).map(({ alternative, clause, want, got }) => withShortIDs(`${alternative ?? ''} ${clause}: want ${want}, got ${got}`));
 	return el('li', '', describeBuild(workload), `${version}, TCB ${status}, releases: ${releases}, last seen at ${formatTime(last)}`, list(reasons));
@@ -193,10 +198,12 @@ function workloadGroup(title, className, workloads) {
 }
 
 /** @param {Effect} effect */
-function describeEffect({ lose, gain, keep, missing }) {
+function describeEffect({ lose, gain, keep, missing, incomplete, narrows_keys: narrowsKeys }) {
 	const parts = [workloadGroup('LOSES access', 'bad', lose), workloadGroup('Gains access', 'good', gain), workloadGroup('Keeps access', '', keep)];
+	for (const reason of incomplete ?? []) parts.push(el('div', 'bad', `More workloads may lose access: ${reason}.`));
+	if (narrowsKeys) parts.push(el('div', 'care', 'The new rules for keys or certificates are not evaluated here.'));
 	if (missing) return [...parts, el('p', 'bad', `No answer from ${missing.join(', ')}: workloads that obtained keys there may also lose access.`)];
-	if (!lose.length && !gain.length && !keep.length) return ['No workload has used this policy since the nodes started.'];
+	if (!parts.some(Boolean)) return ['No workload has used this policy since the nodes started.'];
 	return parts;
 }
 
@@ -205,6 +212,10 @@ function describeEffect({ lose, gain, keep, missing }) {
  * @param {PolicyDetails} details
  */
 function proposalCard(proposal, { policy, effects, same_cluster: clusterFlags }) {
+	if (proposal.expired) {
+		const title = `Expired: ${proposal.kind}, not approved by ${proposal.expires ?? ''}`;
+		return el('div', 'card', el('h3', '', title), changeList(proposal.says, true));
+	}
 	const effect = effects[proposal.statement];
 	let signatures = `Signed by ${proposal.signed.join(', ') || 'nobody'}.`;
 	if (proposal.rejected?.length) signatures += ` Rejected by ${proposal.rejected.join(', ')}.`;
@@ -292,6 +303,7 @@ async function showPolicy(name) {
 	const { policy, effects_problem: effectsProblem } = details;
 	updateSection('policy',
 		el('h2', '', policy.name),
+		policy.unconfirmed ? el('p', 'bad', 'Unconfirmed: a recovery may have lost changes, even revocations.') : '',
 		el('div', 'card', list(policy.says.map(withShortIDs)), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(policy.constraint)),
 		effectsProblem ? el('p', 'bad', effectsProblem) : '',
 		...policy.open.map((proposal) => proposalCard(proposal, details)),

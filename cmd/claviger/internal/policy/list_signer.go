@@ -1,0 +1,183 @@
+package policy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// signerReport says what one key may do in a team, and what awaits its signature.
+type signerReport struct {
+	Team       string        `json:"team"`
+	Signer     string        `json:"signer"` // its fingerprint
+	Roles      []signerRole  `json:"roles"`
+	Waiting    []waitingItem `json:"waiting"`
+	Incomplete string        `json:"incomplete,omitempty"` // why something may be missing
+
+	key govern.Key
+}
+
+type signerRole struct {
+	Name string `json:"name"` // of the team or the policy
+	Role string `json:"role"` // member, approver or writer
+	Says string `json:"says"`
+}
+
+type waitingItem struct {
+	Name      string   `json:"name"`
+	Kind      string   `json:"kind"` // proposal, revocation, unconfirmed or repair
+	Statement string   `json:"statement,omitempty"`
+	Expires   string   `json:"expires,omitempty"`
+	Says      []string `json:"says"`
+	Next      string   `json:"next"`
+}
+
+// listForSigner prints the report on the public key in signerFile, or else on the reader's key.
+func listForSigner(ctx context.Context, r *admin.Reader, team, signerFile string, waiting bool) error {
+	statement, signature, err := r.Session(ctx, team)
+	if err != nil {
+		return err
+	}
+	ownKey, err := govern.Verify([]byte(statement), signature)
+	if err != nil {
+		return err
+	}
+	report := &signerReport{Team: team, Roles: []signerRole{}, Waiting: []waitingItem{}, key: ownKey}
+	if signerFile != "" {
+		report.key, err = cluster.ReadSSHKey(r.Streams, signerFile)
+		if err != nil {
+			return err
+		}
+	}
+	report.Signer = report.key.Fingerprint()
+	if err := report.readTeam(ctx, r, ownKey); err != nil {
+		return err
+	}
+	if !waiting {
+		return r.Streams.Print(report, report.writeRoles)
+	}
+	if err := r.Streams.Print(report, func(w io.Writer) { report.writeWaiting(w, signerFile != "") }); err != nil {
+		return err
+	}
+	if len(report.Waiting) > 0 {
+		return cli.Ended(exitPending)
+	}
+	return nil
+}
+
+func (r *signerReport) readTeam(ctx context.Context, reader *admin.Reader, ownKey govern.Key) error {
+	lines, err := reader.List(ctx, r.Team)
+	if err != nil {
+		return err
+	}
+	return reader.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		team, err := v.Client.Team(ctx, r.Team) // fails for a misspelt name, for which nothing would seem to wait
+		if err != nil {
+			return connect.Unreached(err)
+		}
+		members := govern.Approvers{Keys: team.Members}
+		if _, isMember := members.Find(r.key.Wire); isMember {
+			r.Roles = append(r.Roles, signerRole{r.Team, "member", "creates policies"})
+		}
+		if team.Policies == nil {
+			r.Incomplete = "the node is too old to report the team's members, and only they see all policies"
+		} else if _, isMember := members.Find(ownKey.Wire); !isMember {
+			r.Incomplete = "--key is no member of the team, so it sees only the policies that it approves"
+		}
+		for _, line := range lines {
+			if err := r.readPolicy(ctx, v, line.ID, reader.Cluster.SameCluster()); err != nil {
+				return fmt.Errorf("%s: %w", line.Name, err)
+			}
+		}
+		return nil
+	})
+}
+
+func (r *signerReport) readPolicy(ctx context.Context, v *connect.View, id api.ID, sameCluster string) error {
+	p, events, err := admin.Inspect(ctx, v, id.String())
+	if err != nil {
+		return connect.Unreached(err)
+	}
+	d := govern.InForce(events)
+	if d.IsWriter(r.key.Wire) {
+		r.Roles = append(r.Roles, signerRole{p.Name, "writer", "changes secrets alone"})
+	}
+	if _, isApprover := d.Approvers.Find(r.key.Wire); !isApprover {
+		return nil
+	}
+	says := fmt.Sprintf("%d of %d must sign", d.Approvers.Threshold, len(d.Approvers.Keys))
+	r.Roles = append(r.Roles, signerRole{p.Name, "approver", says})
+
+	life, err := admin.LifeOf(ctx, v, &p, events)
+	if err != nil {
+		return err
+	}
+	loss, err := admin.OpenLoss(ctx, v, id)
+	if err != nil {
+		return err
+	}
+	r.addWaiting(life, loss != api.Loss{}, sameCluster+" --key …")
+	return nil
+}
+
+func (r *signerReport) addWaiting(life *admin.Life, repairIsOpen bool, flags string) {
+	if life.Unconfirmed || repairIsOpen {
+		kind, says := "repair", "the repair after a recovery awaits its last round, once all workloads have started"
+		if life.Unconfirmed {
+			kind, says = "unconfirmed", admin.UnconfirmedCaution(life.Name)
+		}
+		next := "claviger repair " + life.Name + flags
+		r.Waiting = append(r.Waiting, waitingItem{Name: life.Name, Kind: kind, Says: []string{says}, Next: next})
+	}
+	for _, o := range life.Open {
+		if o.Expired || o.IsAnsweredBy(r.key) {
+			continue
+		}
+		item := waitingItem{Name: life.Name, Kind: "proposal", Statement: o.Statement, Expires: o.Expires, Says: o.Says}
+		item.Next = fmt.Sprintf("claviger policy approve %s --proposal %s%s", life.Name, o.Statement, flags)
+		if o.Backup {
+			item.Next = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP%s", life.Name, flags)
+		}
+		if o.Revokes {
+			item.Kind = "revocation"
+		}
+		r.Waiting = append(r.Waiting, item)
+	}
+}
+
+func (r *signerReport) writeRoles(w io.Writer) {
+	table := cli.Rows{W: w}
+	for _, role := range r.Roles {
+		table.Add(role.Role, "%s: %s", role.Name, role.Says)
+	}
+	if r.Incomplete != "" {
+		table.Add("INCOMPLETE", "%s", r.Incomplete)
+	} else if len(r.Roles) == 0 {
+		fmt.Fprintf(w, "The key %s has no role in the team %s.\n", r.Signer, r.Team)
+	}
+}
+
+func (r *signerReport) writeWaiting(w io.Writer, forOtherKey bool) {
+	table := cli.Rows{W: w}
+	for _, item := range r.Waiting {
+		table.Add(strings.ToUpper(item.Kind), "%s", item.Name)
+		table.List("says", item.Says)
+		if item.Expires != "" {
+			table.Add("valid until", "%s", item.Expires)
+		}
+		table.Add("to sign", "%s", item.Next)
+		fmt.Fprintln(w)
+	}
+	if forOtherKey && r.Incomplete != "" { // approvers see everything that awaits themselves
+		table.Add("INCOMPLETE", "%s", r.Incomplete)
+	}
+	fmt.Fprintf(w, "Waiting for the key %s: %d.\n", r.Signer, len(r.Waiting))
+}
