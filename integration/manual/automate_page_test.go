@@ -22,10 +22,10 @@ func readerWithDev(t *testing.T) *pageReader {
 func TestAutomatePage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	shelltest.NeedPrograms(t, "ssh-keygen", "curl", "jq", "python3")
+	shelltest.NeedPrograms(t, "ssh-keygen", "curl", "jq", "python3", "git")
 	r := readerWithDev(t)
 	const page = "docs/how-to/automate.md"
-	for _, name := range []string{"revoke.py", "ci-job.sh"} {
+	for _, name := range []string{"revoke.py", "ci-job.sh", "workflow.yml"} {
 		code := repo.ReadFile(t, "examples/automate/"+name)
 		if !strings.Contains(repo.ReadFile(t, page), "\n"+code+"```") {
 			t.Errorf("the page does not show %s as it is", name)
@@ -33,9 +33,33 @@ func TestAutomatePage(t *testing.T) {
 		r.writeFile(name, []byte(code))
 	}
 	r.followPage(page)
+	checkJobKeepsItsJournalAndOrder(r)
 	checkPythonRevokesOnlyUnusedBuilds(r)
 	checkCIKeyCanOnlyPropose(t, r)
 	r.runCommand("! sh ci-job.sh", "1 failed") // its file would restore the CI key
+}
+
+func checkJobKeepsItsJournalAndOrder(r *pageReader) {
+	r.runCommand("git -C origin.git show ci-journal:ci.journal", "acme/orders")
+	r.runCommand(`test "$(git -C origin.git ls-tree --name-only ci-journal)" = ci.journal`) // and not the key
+	r.runCommand("git commit -q --allow-empty -m later && git push -q origin main && git checkout -q HEAD~")
+	r.runCommand("sh ci-job.sh", "^Skipped")
+	r.runCommand("git checkout -q main && git -C origin.git branch -m ci-journal lost")
+	r.runCommand("! sh ci-job.sh", "ci-journal")
+	r.runCommand("git -C origin.git branch -m lost ci-journal")
+}
+
+// TestRemovePersonPage follows docs/how-to/remove-person.md, and then tries what the removed key could do before.
+func TestRemovePersonPage(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	shelltest.NeedPrograms(t, "ssh-keygen")
+	r := readerWithDev(t)
+	r.followPage("docs/how-to/remove-person.md")
+	r.runCommand("! claviger secret put acme/shop/db --file dave.pub --key dave", "writer")
+	r.runCommand("! claviger key rotate acme/shop --key dave", "approver")
+	r.runCommand("claviger policy new acme/own --approver dave.pub >own.yaml")
+	r.runCommand("! claviger policy propose own.yaml --key dave", "member")
 }
 
 func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
