@@ -56,7 +56,11 @@ func (w *holdWorld) draftSecret(name string, value []byte) (*govern.SecretStatem
 func (w *holdWorld) sendSecret(st *govern.SecretStatement, ciphertext []byte, signers ...governtest.Person) error {
 	w.t.Helper()
 	text := must[[]byte](w.t)(st.Marshal())
-	_, err := w.service.WriteSecret(w.t.Context(), api.SecretWrite{Statement: string(text), Signatures: governtest.Signatures(text, signers...), Ciphertext: ciphertext})
+	write := api.SecretWrite{Statement: string(text), Signatures: governtest.Signatures(text, signers...), Ciphertext: ciphertext}
+	info, err := w.service.WriteSecret(w.t.Context(), write)
+	if applied := w.machine.Applied(); err == nil && info.Index != applied {
+		w.t.Errorf("the reply has index %d, want %d, which includes the write", info.Index, applied)
+	}
 	return err
 }
 

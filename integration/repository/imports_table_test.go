@@ -227,7 +227,7 @@ var importTable = map[string]rule{
 	"kds/node/internal/recovery": {may: []string{
 		"attest", "attest/ratls", "enclave/secret", "internal/ceremony", "internal/nodepolicy", "kds", "kds/api",
 		"kds/node/internal/frame", "kds/node/internal/replay", "kds/node/internal/survivor",
-		"kds/node/internal/wrapped", "kds/state", "raftstore", "raftstore/history",
+		"kds/node/internal/wrapped", "kds/state", "raftstore", "raftstore/archive/file", "raftstore/history",
 	}},
 	"kds/node/internal/replay": {may: []string{"kds/api", "kds/state", "raftstore", "raftstore/history"}},
 	"kds/node/internal/survivor": {may: []string{

@@ -73,3 +73,15 @@ func Length(f io.ReaderAt, size int64) int64 {
 	}
 	return start + int64(len(content))
 }
+
+// BeginsWithMarker reports whether p, which was read at the given offset, begins with the marker. If the marker spans two
+// sectors, an interrupted write may have replaced one of its parts.
+func BeginsWithMarker(p []byte, offset int64) bool {
+	const sector = 512
+	split := min(len(marker), int(sector-offset%sector))
+	if bytes.HasPrefix(p, []byte(marker[:split])) {
+		return true
+	}
+	isMostOfIt := split < len(marker)/2 // ciphertext could imitate a short part
+	return isMostOfIt && len(p) > split && bytes.HasPrefix(p[split:], []byte(marker[split:]))
+}

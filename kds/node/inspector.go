@@ -59,3 +59,6 @@ func (i *Inspector) ReadMembers(ctx context.Context) (api.Cluster, error) {
 	}
 	return c, nil
 }
+
+// Applied returns the index of the last entry that the node has applied. Its archive has that entry.
+func (i *Inspector) Applied() uint64 { return i.replica.machine.Applied() }

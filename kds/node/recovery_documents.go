@@ -32,6 +32,10 @@ const (
 	KindStopped = recovery.KindStopped // the memory of a server that has stopped permanently; this kind proves the stop
 )
 
+// TornLastWrite is the value of ArchiveReport.Torn for an archive that ends as after a power cut, with no sign of a later
+// write. Any other text means damage, or that the node cannot tell, like all nodes up to release 0.12.0.
+const TornLastWrite = recovery.TornLastWrite
+
 // Records reads the archive in one directory; see raftstore/archive/file.Records.
 type Records = func(dir string) iter.Seq2[[]byte, error]
 
@@ -160,6 +164,7 @@ type RecoveryReport struct {
 	Newest   api.ID           `json:"newest"`   // server whose archive is the newest by (epoch, term, index); zero if none can be used
 	Receipts []WitnessReport  `json:"receipts"` // the new epoch must include all entries that these prove
 	Finals   []WitnessReport  `json:"finals"`
+	Voters   []api.ID         `json:"voters,omitempty"` // often omitted; use LastVoters
 	Quoted   `cbor:"-"`
 }
 

@@ -92,6 +92,7 @@ func (m managedNode) getSnapshot(_ http.ResponseWriter, r *http.Request) (any, e
 	defer cancel()
 	_, err := n.Inspector().ReadMembers(ctx) // succeeds only if a quorum confirms that this node is up to date
 	snapshot := manageapi.Snapshot{ServerID: api.ID(n.ServerID()), Current: err == nil}
+	snapshot.Index = n.Inspector().Applied() // before the files are listed, so that they reach it
 	for _, f := range n.Inspector().RecoveryFiles() {
 		name, err := filepath.Rel(string(m.endpoint.folder), f.Path)
 		if err != nil {

@@ -121,6 +121,7 @@ func (d *setupRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, er
 	s.Claimed = true
 	s.Yours = true
 	s.Unfinished = d.folder.Has(unfinishedFile)
+	s.Revision = api.KnownRevision()
 	s.Log = d.tail.read()
 	return s, nil
 }

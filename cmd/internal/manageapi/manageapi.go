@@ -89,6 +89,7 @@ type Status struct {
 	Unfinished bool     `json:"unfinished,omitempty"` // a bootstrap was ordered, and its cluster has never served
 	Rehearsed  api.ID   `json:"rehearsed,omitzero"`   // the cluster whose roots the last rehearsal decrypted
 	Log        []string `json:"log,omitempty"`        // the last lines of the log
+	Revision   uint64   `json:"revision,omitempty"`   // a key node's api.KnownRevision; 0 up to release 0.12.0
 
 	// Only the management port sends the remaining fields.
 	Kind     string    `json:"kind,omitempty"` // KindNode or KindFunctions

@@ -279,7 +279,7 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 		}
 		for n := first; ; n++ {
 			f, err := os.Open(filepath.Join(dir, segmentName(n)))
-			if errors.Is(err, os.ErrNotExist) && n > first {
+			if errors.Is(err, os.ErrNotExist) && n > first && !hasSegmentAfter(dir, n) {
 				return // the previous segment was the last one
 			}
 			if err != nil {

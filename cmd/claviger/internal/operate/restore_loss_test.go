@@ -3,11 +3,14 @@
 package operate
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/padded"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -100,4 +103,61 @@ func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
 		record, _ := os.ReadFile(a.disk + "/data/kept-archives.json")
 		return strings.Contains(string(record), filepath.Base(filepath.Dir(segments[0])))
 	})
+}
+
+// editArchive stops a node, and changes the records of its only segment.
+func (l *deployment) editArchive(slot string, change func(records []byte) []byte) {
+	l.vms[slot].Stop()
+	segments, _ := filepath.Glob(l.vms[slot].disk + "/data/*/*.records")
+	if len(segments) != 1 {
+		l.t.Fatalf("node %s has the segments %q, want one", slot, segments)
+	}
+	raw, err := os.ReadFile(segments[0])
+	must(l.t, err)
+	records := raw[:padded.Length(bytes.NewReader(raw), int64(len(raw)))]
+	must(l.t, os.WriteFile(segments[0], change(records), 0o600))
+}
+
+// Only a and b have the last entries. Then a's disk is lost, and a sector of b's reads as zeros.
+func TestDamagedArchiveDoesNotCountTowardsTheQuorum(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b", "c")
+	l.vms["c"].Stop()
+	for range 10 {
+		l.deriveKey()
+	}
+	l.editArchive("b", func(records []byte) []byte {
+		clear(records[len(records)-1500:][:512])
+		return records
+	})
+	l.vms["a"].eraseDisk()
+	for _, slot := range []string{"a", "b", "c"} {
+		l.vms[slot].bootDaemon()
+	}
+	for _, line := range []string{restoreOf("") + asAlice + " --share-key @bob-share.key", l.approveLine()} {
+		out := l.wantOutput(0, "whatever was revoked", line)
+		l.mustMatch(out, `(LOSS .* only 1 of 3 nodes)`)
+		l.mustMatch(out, `(archive of node b .* damaged, and \d+ bytes follow)`)
+	}
+}
+
+func TestTornLastWritesNeedNoRepair(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b", "c")
+	key := l.deriveKey()
+	frame := framing.Append(nil, bytes.Repeat([]byte{7}, 900))
+	for slot, written := range map[string]int{"a": 2, "b": 500, "c": len(frame)} {
+		l.editArchive(slot, func(records []byte) []byte { return append(records, frame[:written]...) })
+	}
+	for _, slot := range []string{"a", "b", "c"} {
+		l.vms[slot].bootDaemon()
+	}
+	out := l.wantOutput(0, "RESTORED", restoreOf("")+asAlice+asBob)
+	l.mustMatch(out, `(?s)(none found.*its last write is incomplete.*Proposals that were waiting)`)
+	if strings.Contains(out, "claviger repair") || strings.Contains(out, "0.12.0") {
+		t.Errorf("the restore asks for a repair, or takes the node for an old one:\n%s", out)
+	}
+	l.wantKey(key)
 }

@@ -148,6 +148,10 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	}
 	for _, m := range nodes {
 		r.index = max(r.index, m.copiedIndex)
+		if m.copiedIndex == 0 && slices.Contains(r.Nodes, m.Name) { // the nodes that have reported one may lag
+			s.Streams.Notice("warning: node " + m.Name +
+				" has not reported its Raft index, so this snapshot may not reveal older disks in a restore")
+		}
 	}
 	problems := problemsOf(nodes)
 	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
@@ -195,9 +199,6 @@ func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotR
 	r.SHA256, err = snapshot.Pack(draft, r.File, position)
 	if err != nil {
 		return err
-	}
-	if r.index == 0 {
-		s.Streams.Notice("warning: no node has reported its Raft index, so this snapshot may not reveal older disks in a restore")
 	}
 	record := snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum, Position: position}
 	if err := snapshot.AddRecord(s.Dir, record); err != nil {
@@ -272,13 +273,14 @@ func readProgress(ctx context.Context, remote cluster.Remote) (progress snapshot
 // copyAndCheck makes one attempt to copy a node. It returns the Raft index that the copy should reach, or 0.
 func copyAndCheck(ctx context.Context, m *machine, dir string) (index uint64, err error) {
 	progress := readProgress(ctx, m.remote) // before the copy, so that the copy reaches it
-	err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
+	index, err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
 	if errors.Is(err, errUnconfirmed) {
 		progress.Records = 0 // a stalled disk may hold back records that the node has never acknowledged
 	} else if err != nil {
 		return 0, err
 	}
-	return progress.Applied, cmp.Or(progress.CheckCopy(dir, m.Status.ServerID), err)
+	index = max(index, progress.Applied) // nodes up to release 0.12.0 have it only in their metrics
+	return index, cmp.Or(progress.CheckCopy(dir, m.Status.ServerID), err)
 }
 
 // isIntactCopy reports whether a copy that has ended with err matches the node's hashes, although it may be outdated.
@@ -301,33 +303,34 @@ func dropShortCopies(draft string, nodes []*machine, r *snapshotResult) error {
 	return nil
 }
 
-func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) error {
+// copyFiles copies and verifies the files that a node lists. It returns the Raft index in that list, or 0.
+func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) (index uint64, err error) {
 	var list manageapi.Snapshot
 	if err := remote.Call(ctx, manageapi.SnapshotPath, nil, &list); err != nil {
-		return err
+		return 0, err
 	}
 	if !slices.ContainsFunc(list.Files, func(f manageapi.Hashed) bool { return strings.HasSuffix(f.Name, ".wrapped") }) {
-		return errNoRoots
+		return 0, errNoRoots
 	}
 	for _, f := range list.Files {
 		if !manageapi.Readable.MatchString(f.Name) || f.Size < 0 || f.Size > manageapi.MaxFile {
-			return fmt.Errorf("it lists %+.100q, which does not belong in a snapshot", f.Name)
+			return 0, fmt.Errorf("it lists %+.100q, which does not belong in a snapshot", f.Name)
 		}
 		hash := sha256.New()
 		store := func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) }
 		err := remote.Read(ctx, manageapi.FilesPath+f.Name, 0, f.Size, store)
 		wrongHash := err == nil && api.ID(hash.Sum(nil)) != f.SHA256
 		if wrongHash || errors.Is(err, cluster.ErrRefused) {
-			return errors.Join(fmt.Errorf("%s: %w", f.Name, errDamagedDisk), err)
+			return 0, errors.Join(fmt.Errorf("%s: %w", f.Name, errDamagedDisk), err)
 		}
 		if err != nil {
-			return err
+			return 0, err
 		}
 	}
 	if !list.Current {
-		return errUnconfirmed
+		return list.Index, errUnconfirmed
 	}
-	return nil
+	return list.Index, nil
 }
 
 // addFolder adds the non-secret files of the operators' folder to the draft of a snapshot. It also copies new encrypted

@@ -36,7 +36,7 @@ func newBufferingNode(t *testing.T, slot string, logged, written int) *machine {
 	serve := func(path string, body []byte) {
 		mux.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(body) })
 	}
-	list := manageapi.Snapshot{ServerID: id, Current: true}
+	list := manageapi.Snapshot{ServerID: id, Current: true, Index: 6}
 	files := map[string][]byte{"data/roots-1.wrapped": {1}, "data/" + id.String() + "/00000001.records": segment}
 	for name, body := range files {
 		list.Files = append(list.Files, manageapi.Hashed{Name: name, Size: int64(len(body)), SHA256: sha256.Sum256(body)})
@@ -74,6 +74,9 @@ func TestShortCopyDoesNotCountTowardsTheQuorum(t *testing.T) {
 	slots, confirmed := copyNodes(t.Context(), nodes, &view, draft)
 	if len(slots) != 3 || confirmed != 1 {
 		t.Fatalf("copied %q and confirmed %d, want all three and 1: %v", slots, confirmed, problemsOf(nodes))
+	}
+	if got := nodes[0].copiedIndex; got != 6 {
+		t.Errorf("the copy's index is %d, want 6 from its list of files, which is later than the metrics", got)
 	}
 	for _, m := range nodes[1:] {
 		if !errors.Is(m.problem, snapshot.ErrShortArchive) {

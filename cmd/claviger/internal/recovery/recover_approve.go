@@ -35,6 +35,7 @@ type recoverApproveFlags struct {
 	abandonRoot              uint64     // the epoch whose root secret may be given up
 	signers                  ownerFlags // only 'recover approve' sets it
 	proof                    *operatorsProof
+	circumstances            circumstances
 
 	// 'cluster restore' sets this from the cluster folder.
 	currentPolicy []string // replaces the source's node policy, if that does not allow the recovering build
@@ -57,7 +58,8 @@ it is reachable or its final checkpoint was provided. Use --destroyed if you hav
 Each kind of data loss must be accepted with its own flag, which becomes part of the statement. A --lost server requires
 --accept-lost-servers, because it may still acknowledge writes. --accept-lost-entries is required if the source is not
 the newest history or histories have forked. Always pass it for backup copies, because the enclave cannot see later
-writes.
+writes. Even without it, the statement assumes lost entries unless a planned stop or a quorum's whole histories prove
+that there are none.
 
 The other nodes rejoin on their previous machines. The old join key is revoked, so to use other machines, set a new one
 (--moves-by and --moves-allow) or assign machines to slots (--machine).
@@ -131,8 +133,15 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	view, raw, err := f.prepareStatement(s, verified)
+	f.circumstances, err = readCircumstances(f.report, f.acceptLostEntries)
 	if err != nil {
+		return err
+	}
+	view, raw, err := f.prepareStatement(verified)
+	if err != nil {
+		return err
+	}
+	if err := f.checkKnownLoss(s, verified.report, view); err != nil {
 		return err
 	}
 	if f.reviewedHash != "" && !strings.HasPrefix(view.SHA256, f.reviewedHash) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -37,18 +38,23 @@ func (v *statementView) describeReturns(operators *api.Operators) (lines []strin
 		lines = append(lines, known.describe("no recorded snapshot shows that this history has", operators)...)
 	}
 
+	if subjects := describeSubjects(v.rollback.laterEntries); subjects != "" {
+		lines = append(lines, "the journals have later entries about "+subjects)
+	}
+	return lines
+}
+
+// describeSubjects names the policies and secrets of journal entries.
+func describeSubjects(entries []journal.Entry) string {
 	var subjects []string
-	for _, e := range v.rollback.laterEntries {
+	for _, e := range entries {
 		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
 			subjects = append(subjects, "the policy "+st.Subject())
 		} else if st, err := govern.ParseSecret([]byte(e.Secret)); err == nil {
 			subjects = append(subjects, "the secret "+st.Secret)
 		}
 	}
-	if len(subjects) > 0 {
-		lines = append(lines, "the journals have later entries about "+cli.OneLine(joinSorted(subjects)))
-	}
-	return lines
+	return cli.OneLine(joinSorted(subjects))
 }
 
 // describe names the statement after the words of finding. It adds what the statement said, or for a change of operators,

@@ -272,6 +272,11 @@ func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) 
 	if err != nil {
 		return err
 	}
+	if !r.rehearse { // 'recover approve' must tell the nodes' disks from the folder's copies
+		if err := r.writeDocument(recordFile, restoreRecord{DiskArchives: r.diskArchives}); err != nil {
+			return err
+		}
+	}
 	return r.SendOrder(ctx, r.target, start, section)
 }
 
@@ -502,7 +507,10 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 	if err := clusterstatus.AwaitVoters(ctx, flags, voters); err != nil {
 		return err
 	}
-	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
+	if err := r.documents.Remove(recordFile); err != nil {
+		return err
+	}
+	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" + proposalsHaveEnded + "\n" +
 		"Run '" + r.FolderCommand("apply") + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
 	return r.PrintProgress(cluster.Progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.KeyFilePaths(list), Text: text})
 }

@@ -35,13 +35,16 @@ type statementView struct {
 
 	// The comparison with the operators' proof. It is not signed.
 	MayReturn     []string `json:"may_return,omitempty"`
+	Loss          string   `json:"loss,omitempty"` // why entries are assumed to be lost
+	Truncated     []string `json:"truncated,omitempty"`
+	NotChecked    []string `json:"not_checked,omitempty"`
 	rollback      rollback
 	revokedBuilds []string
 }
 
 // prepareStatement builds the recovery statement from the flags and the report. It returns the statement both for display
 // and in its encoded form.
-func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifiedReport) (*statementView, []byte, error) {
+func (f *recoverApproveFlags) prepareStatement(verified *verifiedReport) (*statementView, []byte, error) {
 	statement, err := f.buildStatement(verified)
 	if err != nil {
 		return nil, nil, err
@@ -49,9 +52,7 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifie
 	source := verified.report.Archive(statement.Source.ServerID)
 	operators := verified.operatorsOf(source)
 	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators), rollback: f.proof.compare(verified, source)}
-	if err := view.checkLossIsAccepted(s, verified.report); err != nil {
-		return nil, nil, err
-	}
+	f.decideLoss(verified.report, view)
 	if err := f.admitBuild(verified, view); err != nil {
 		return nil, nil, err
 	}
@@ -70,20 +71,37 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifie
 	return view, raw, nil
 }
 
-// checkLossIsAccepted requires --accept-lost-entries if the operators' proof is ahead of the source. But if the report lists a
-// closed archive, which the enclave cannot decrypt yet, there is only a warning: the closed archive may still contain the
-// missing entries, and --accept-lost-entries would discard them.
-func (v *statementView) checkLossIsAccepted(s *cli.Streams, report *node.RecoveryReport) error {
-	if v.rollback.reason == "" || v.Statement.AcceptsEntries() {
+// decideLoss makes the statement accept lost entries, unless there is proof that none are lost.
+func (f *recoverApproveFlags) decideLoss(report *node.RecoveryReport, view *statementView) {
+	source := report.Archive(view.Statement.Source.ServerID)
+	loss := f.circumstances.proveNothingLost(report, source, view.rollback)
+	view.Statement.Accept = api.AcceptSentence(f.acceptLostServers, loss != nil)
+	view.Truncated = describeTruncated(report, source.Epoch)
+	if loss != nil {
+		view.Loss = cli.OneLine(loss.Error())
+		return
+	}
+	view.NotChecked = f.proof.describeUnchecked(source.Epoch)
+}
+
+// checkKnownLoss makes 'recover approve' ask for a flag if a loss is certain, and not merely assumed. It is not certain
+// while the report lists a closed archive, which the enclave cannot decrypt yet.
+func (f *recoverApproveFlags) checkKnownLoss(s *cli.Streams, report *node.RecoveryReport, view *statementView) error {
+	if err := f.checkAccepted(view.Statement.Servers(), report.Archive(view.Statement.Source.ServerID)); err != nil {
+		return err
+	}
+	if view.Loss == "" || f.acceptLostEntries {
 		return nil
 	}
-	if slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool { return isClosedArchive(report, a) }) {
-		s.Notice("warning: " + v.rollback.reason + "; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
+	hasClosed := slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool { return isClosedArchive(report, a) })
+	if view.rollback.reason == "" || hasClosed {
+		s.Notice("warning: the statement assumes lost entries, so the cluster will need 'claviger repair'. " +
+			"If more archives are left, start the recovery again with them. One that is CLOSED needs shares")
 		return nil
 	}
 	return cli.Usagef("the source is an outdated copy: %s of the cluster.\n"+
 		"Recover from a newer archive, or add --accept-lost-entries and read the statement again.\n"+
-		"If another operator has already signed without that flag, all sign again with a higher --epoch", v.rollback.reason)
+		"If another operator has already signed without that flag, all sign again with a higher --epoch", view.rollback.reason)
 }
 
 // buildStatement derives the recovery statement from the flags and the report.
@@ -119,8 +137,7 @@ func (f *recoverApproveFlags) buildStatement(verified *verifiedReport) (*api.Rec
 	if err != nil {
 		return nil, err
 	}
-	st.Accept = api.AcceptSentence(f.acceptLostServers, f.acceptLostEntries)
-	return st, f.checkAccepted(st.Old, source)
+	return st, nil
 }
 
 // admitBuild adds a node policy change to view if the source's node policy does not allow the recovering build.
@@ -210,7 +227,7 @@ func (v *statementView) write(w io.Writer) {
 	if st.AcceptsEntries() {
 		table.Add("ACCEPTED", "%s", api.AcceptEntriesSentence)
 	}
-	table.List("MAY RETURN", v.MayReturn)
+	v.writeFindings(table)
 	if v.Admits != nil {
 		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {
@@ -236,3 +253,17 @@ func (v *statementView) write(w io.Writer) {
 			cli.Count(n, "approval"), v.Out, node.RecoveryApprovalsFile)
 	}
 }
+
+// writeFindings prints what the recovery costs, for both 'cluster restore' and 'recover approve'.
+func (v *statementView) writeFindings(table cli.Rows) {
+	if v.Loss != "" {
+		table.Add("LOSS", "later changes are lost until you repair them, because %s", v.Loss)
+	}
+	table.List("truncated", v.Truncated)
+	table.List("NOT CHECKED", v.NotChecked)
+	table.List("MAY RETURN", v.MayReturn)
+	table.Add("proposals", "all that still wait for signatures end with the old epoch, including revocations")
+}
+
+const proposalsHaveEnded = "Proposals that were waiting for signatures have ended. " +
+	"Tell the approvers to sign them again, revocations first."

@@ -86,7 +86,7 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 // recordEpoch waits until the new epoch answers, and then records it in the cluster folder. From then on, neither the
 // commands that use the folder nor the nodes that it configures accept an earlier epoch.
 func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
-	if err := r.readRecord(); err != nil {
+	if err := r.record.readFrom(r.documents); err != nil {
 		return err
 	}
 	const voters = 1 // the target alone; the other nodes join later
@@ -176,6 +176,7 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
 	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n",
 		statement.Epoch)
+	fmt.Fprintln(w, proposalsHaveEnded)
 	r.adviseRepair(w, statement)
 	if r.record.FormerOperators {
 		fmt.Fprintln(w, "WARNING: the former operators and their shares are in force again, and can open every root secret so far. Replace them again now.")

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -23,7 +24,7 @@ import (
 const recordFile = "restore.json"
 
 // restoreRecord describes how the recovering enclave was started. The run that starts the enclave writes it, and later
-// runs read it, so that all operators derive the same statement.
+// runs read it, so that all operators derive the same statement. 'recover run' sets only DiskArchives.
 type restoreRecord struct {
 	Config       api.ID   `json:"config_sha256"` // hash of the configuration with which the enclave runs
 	Snapshot     api.ID   `json:"snapshot_sha256,omitzero"`
@@ -194,7 +195,7 @@ func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) 
 // resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it. It adds
 // --accept-lost-entries to the record, if this run has that flag.
 func (r *restorer) resumeRestore(status *manageapi.Status) error {
-	if err := r.readRecord(); err != nil {
+	if err := r.record.readFrom(r.documents); err != nil {
 		return err
 	}
 	if r.record.Config != status.Config {
@@ -232,17 +233,18 @@ func (r *restorer) checkReceiptsWereRead() error {
 	return nil
 }
 
-// readRecord reads recordFile into r.record. A missing file is not an error.
-func (r *restorer) readRecord() error {
-	raw, err := r.documents.Read(recordFile)
+// readFrom reads recordFile. A missing file is not an error.
+func (r *restoreRecord) readFrom(documents manageapi.Folder) error {
+	raw, err := documents.Read(recordFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(raw, &r.record); err != nil {
-		return fmt.Errorf("%s is damaged. Get it from the operator who has started the restore, or add --again: %w", r.documentPath(recordFile), err)
+	if err := json.Unmarshal(raw, r); err != nil {
+		return fmt.Errorf("%s is damaged. Get it from the operator who has started the restore, or add --again: %w",
+			filepath.Join(string(documents), recordFile), err)
 	}
 	return nil
 }
@@ -360,7 +362,7 @@ func (r *restorer) writeRecord(disks map[*cluster.FolderNode]cluster.DiskCopy, s
 	return r.writeDocument(recordFile, r.record)
 }
 
-func (r *restorer) writeDocument(name string, content any) error {
+func (r *recoveryRun) writeDocument(name string, content any) error {
 	raw, err := json.MarshalIndent(content, "", "  ")
 	if err != nil {
 		return err

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/kds/api"
@@ -21,11 +20,10 @@ const pendingApprovalsFile = "pending-approvals.json"
 // restoreStatement is a recovery statement that 'cluster restore' has derived from a verified report.
 type restoreStatement struct {
 	recoverApproveFlags
-	verified   *verifiedReport
-	view       *statementView
-	raw        []byte              // the encoded statement
-	history    *node.ArchiveReport // the source archive, which the new epoch continues
-	lossReason string              // why entries are assumed to be lost; empty if none are
+	verified *verifiedReport
+	view     *statementView
+	raw      []byte              // the encoded statement
+	history  *node.ArchiveReport // the source archive, which the new epoch continues
 }
 
 // signStatement shows the statement, and adds this operator's signatures to those in the folder. Once the folder has enough
@@ -95,17 +93,15 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 		return nil, errors.Join(err, unreadableArchives(st.verified.report))
 	}
 	// The source may be the folder's copy of the snapshot's archive. Only a node is expected to have a later history.
-	if r.unpacked != "" && !r.isFromNode(st.history) {
+	if r.unpacked != "" && !st.circumstances.isFromNode(st.history) {
 		if err := st.proof.readSnapshotChain(r.unpacked, r.file.Manifest, st.history); err != nil {
 			return nil, err
 		}
 	}
 
-	st.lossReason = r.reasonForLoss(st)
-	if st.lossReason == "" && pending != nil && pending.statement.AcceptsEntries() {
-		st.lossReason = "another operator has declared the nodes' disks outdated"
+	if pending != nil && pending.statement.AcceptsEntries() {
+		st.circumstances.declaredLoss = true
 	}
-	st.acceptLostEntries = st.lossReason != ""
 	if r.Spec.Moves > 0 && r.record.JoinKey != "" {
 		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.Spec.Moves}
 	}
@@ -126,6 +122,8 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 		keys:         r.operatorKeys,
 		out:          r.documentPath(pendingApprovalsFile),
 	}}
+	st.circumstances = r.record.circumstances()
+	st.circumstances.relaxedFsync = r.Spec.HasRelaxedFsync()
 	var err error
 	st.report, err = r.downloadDocument(ctx, node.RecoveryReportFile)
 	if err != nil {
@@ -200,76 +198,8 @@ func (r *restorer) readPending(verified *verifiedReport) (*signedApprovals, erro
 	return pending, nil
 }
 
-// reasonForLoss explains why entries may be missing from the source, or returns "" if none can be. An entry is
-// acknowledged once a quorum has it, so only the disks or the memory of a quorum can show that nothing is missing.
-//
-// When in doubt, reasonForLoss assumes a loss. A wrongly assumed loss only costs a repair, while an unnoticed loss could
-// allow a revoked build again.
-func (r *restorer) reasonForLoss(st *restoreStatement) string {
-	source := st.history
-	laterState := st.proof.compare(st.verified, source).reason
-	current, slots := r.countCurrentNodes(st.verified.report, source.Epoch)
-	stoppedAsPlanned := source.Ended && source.Final && current > 0
-	quorumWasRead := 2*current > slots
-	switch {
-	case current == 0:
-		return "no node's disk or memory is left of that epoch"
-	case source.Leaves != "": // Leaves describes the entries that are lost with this source
-		return source.Leaves
-	case r.isAheadOfAllNodes(st.verified.report, source):
-		return "the nodes' disks are older than this history, so they are backup copies"
-	case r.record.OutdatedDisks:
-		return "an operator has declared the nodes' disks outdated"
-	case laterState != "":
-		return laterState
-	case !quorumWasRead && !stoppedAsPlanned:
-		return fmt.Sprintf("only %d of %d nodes are left, and the others may have had later entries", current, slots)
-	case r.Spec.HasRelaxedFsync() && !stoppedAsPlanned: // an archive does not say which release has written it
-		return "cluster.yaml has 'fsync: relaxed', with which nodes up to release 0.12.0 kept entries only in memory"
-	}
-	return ""
-}
-
 // noSlot is the slot name under which a report lists a server that has lost its slot.
 const noSlot = "none"
-
-// countCurrentNodes returns the number of nodes of an epoch whose disk or memory the enclave has read, and the total
-// number of slots in that epoch.
-func (r *restorer) countCurrentNodes(report *node.RecoveryReport, epoch uint64) (current, slots int) {
-	all := map[string]bool{}
-	read := map[string]bool{}
-	for _, server := range report.Servers {
-		if server.Epoch >= epoch && server.Slot != noSlot {
-			all[server.Slot] = true
-		}
-	}
-	for _, a := range report.Archives {
-		if a.Epoch == epoch && a.Slot != "" && r.isFromNode(&a) {
-			read[a.Slot] = true
-		}
-	}
-	return len(read), len(all)
-}
-
-// isAheadOfAllNodes reports whether source has entries that no node's disk or memory has. Such a source is a copy, for
-// example the snapshot.
-func (r *restorer) isAheadOfAllNodes(report *node.RecoveryReport, source *node.ArchiveReport) bool {
-	return !slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
-		return a.Epoch == source.Epoch && a.Index >= source.Index && r.isFromNode(&a)
-	})
-}
-
-// isFromNode reports whether a usable history comes from a node's disk or memory.
-func (r *restorer) isFromNode(a *node.ArchiveReport) bool {
-	isFromMemory := a.Kind != node.KindArchive
-	return a.Problem == "" && (isFromMemory || r.isFromDisk(a))
-}
-
-// isFromDisk reports whether the archive's path ends with one of r.record.DiskArchives. The slashes make sure that only
-// whole path elements match.
-func (r *restorer) isFromDisk(a *node.ArchiveReport) bool {
-	return slices.ContainsFunc(r.record.DiskArchives, func(name string) bool { return strings.HasSuffix("/"+a.Path, "/"+name) })
-}
 
 // chooseEpoch selects the lowest epoch that is still available, and completes the statement. An operator signs each epoch
 // only once. So if the statement differs from one that was already signed for that epoch, it must use the next epoch, and
@@ -295,7 +225,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 	for _, earlier := range remembered {
 		st.epoch = max(st.epoch, earlier.Epoch)
 	}
-	st.view, st.raw, err = st.prepareStatement(r.Streams, st.verified)
+	st.view, st.raw, err = st.prepareStatement(st.verified)
 	if err != nil {
 		return err
 	}
@@ -304,7 +234,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 	})
 	if isTaken {
 		st.epoch++
-		st.view, st.raw, err = st.prepareStatement(r.Streams, st.verified)
+		st.view, st.raw, err = st.prepareStatement(st.verified)
 		if err != nil {
 			return err
 		}

@@ -31,12 +31,10 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	for _, line := range describeFates(st.verified.report, statement) {
 		table.Add("old nodes", "%s", line)
 	}
-	if st.lossReason != "" {
-		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.lossReason))
-	} else {
+	if st.view.Loss == "" {
 		table.Add("rollback", "%s", r.describeRollbackCheck(st.proof))
 	}
-	table.List("MAY RETURN", st.view.MayReturn)
+	st.view.writeFindings(table)
 	if access, err := r.Spec.Grants(); err == nil { // 'cluster apply' reports an invalid list
 		table.List("access", describeAccess(access))
 	}
@@ -73,7 +71,7 @@ func (r *restorer) describeOrigin(a *node.ArchiveReport) string {
 	switch {
 	case a.Kind != node.KindArchive:
 		return "the memory of node " + a.Slot
-	case r.isFromDisk(a):
+	case r.record.isFromDisk(a):
 		return "the disk of node " + a.Slot
 	case isSnapshotCopy(a) || cluster.IsFromSnapshot(r.Dir):
 		return "the snapshot"

@@ -129,7 +129,9 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 	task.Says = append(task.Says, admin.WantedText(w))
 	hasRoot := w.Generation <= c.clusterState.Generation && (w.Root.IsZero() || slices.Contains(c.clusterState.GenerationIDs, w.Root))
 	if !hasRoot {
-		task.Says = append(task.Says, "the cluster lacks this root: recover again with the roots-*.wrapped that has it")
+		task.Says = append(task.Says, unverifiedReportNote,
+			"the cluster lacks this root, but damaged data can name a root that never existed, so try another copy first",
+			"only if your own records show a recovery that made this root, recover again with its roots-*.wrapped")
 		return true
 	}
 	exists := w.Counter <= p.Counter

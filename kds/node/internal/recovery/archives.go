@@ -3,6 +3,7 @@ package recovery
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/raftstore"
+	"github.com/claviger/claviger/raftstore/archive/file"
 	"github.com/claviger/claviger/raftstore/history"
 )
 
@@ -113,7 +115,29 @@ func (i *inspector) openAndReplay(ctx context.Context, dir string, h *History) e
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if h.log.Torn != nil {
+		h.ReadProblem = describeEarlyEnd(dir, h.log)
+	}
 	return h.replayLog(i.clusterID)
+}
+
+// TornLastWrite is the ReadProblem of an archive that ends as after a power cut. Commands compare this text.
+const TornLastWrite = "its last write is incomplete"
+
+// describeEarlyEnd says why an archive was not read to its end. Only an archive in local files can be examined further.
+func describeEarlyEnd(dir string, log *history.History) string {
+	problem := frame.Printable(log.Torn.Error())
+	if !errors.Is(log.Torn, file.ErrTorn) && !errors.Is(log.Torn, raftstore.ErrRecord) {
+		return problem
+	}
+	rest, err := file.ReadRemainder(dir, log.Sequence-log.Begin+1)
+	if err != nil {
+		return problem
+	}
+	if rest.LastWrite {
+		return TornLastWrite
+	}
+	return fmt.Sprintf("it is damaged, and %d bytes follow: %s", rest.Bytes, problem)
 }
 
 func (i *inspector) openWithRoots(ctx context.Context, dir string, h *History, id raftstore.ServerID) error {

@@ -38,8 +38,8 @@ type Server struct {
 // epoch of the history that the statement continues.
 func NeedsFate(s Server, epoch uint64) bool { return s.Epoch >= epoch }
 
-// noSlot is the slot name that a statement uses for a server that has lost its slot.
-const noSlot = "none"
+// NoSlot is the slot name that a statement uses for a server that has lost its slot.
+const NoSlot = "none"
 
 // collectFindings visits the survivors, and reads histories and proofs again.
 func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
@@ -112,14 +112,14 @@ func (r *recovery) knownServers() []Server {
 		}
 		s := &list[at]
 		s.Epoch = max(s.Epoch, epoch)
-		if s.Slot == noSlot { // this history may know the slot that an earlier one did not
+		if s.Slot == NoSlot { // this history may know the slot that an earlier one did not
 			s.Slot = slot
 		}
 	}
 	for _, h := range r.histories {
 		if h.Problem != "" {
 			if !h.Server.IsZero() && h.Epoch > 0 { // the archive is unusable, but it proves that its server existed
-				add(noSlot, h.Server, h.Epoch)
+				add(NoSlot, h.Server, h.Epoch)
 			}
 			continue
 		}
@@ -130,7 +130,7 @@ func (r *recovery) knownServers() []Server {
 		}
 		for _, m := range h.Outcome.Servers { // includes servers that have lost their slot and are still in the configuration
 			slot, _ := slotOf(h.members, api.ID(m.ID))
-			add(cmp.Or(slot, noSlot), api.ID(m.ID), h.Epoch)
+			add(cmp.Or(slot, NoSlot), api.ID(m.ID), h.Epoch)
 		}
 	}
 	slices.SortFunc(list, func(a, b Server) int { return slices.Compare(a.ServerID[:], b.ServerID[:]) })

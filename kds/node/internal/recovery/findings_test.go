@@ -88,7 +88,7 @@ func TestFindings(t *testing.T) {
 		}
 	}
 	r.archives = []*History{{Path: "cut", Problem: "cut", Server: api.ID{8}, Epoch: 2}}
-	if f, err = r.collectFindings(t.Context()); err != nil || !slices.Contains(f.Servers, Server{Slot: noSlot, ServerID: api.ID{8}, Epoch: 2}) {
+	if f, err = r.collectFindings(t.Context()); err != nil || !slices.Contains(f.Servers, Server{Slot: NoSlot, ServerID: api.ID{8}, Epoch: 2}) {
 		t.Errorf("a later epoch of which only a record opens: %+v, %v, want its server listed without a slot", f.Servers, err)
 	}
 	for epoch, counts := range map[uint64]bool{1: true, 2: true, 3: false} {

@@ -95,9 +95,6 @@ func (h *History) replayLog(clusterID api.ID) error {
 	h.FirstRecord = h.log.Begin
 	h.LastRecord = h.log.Sequence
 	h.LastRecordHash = h.log.Head
-	if h.log.Torn != nil {
-		h.ReadProblem = frame.Printable(h.log.Torn.Error())
-	}
 	return nil
 }
 

@@ -1,0 +1,171 @@
+package recovery
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// circumstances are what the operators know about the archives of a report, and the enclave cannot.
+type circumstances struct {
+	isDisk       func(*node.ArchiveReport) bool // it comes from a node's disk, and not from an earlier copy
+	declaredLoss bool                           // an operator has declared the disks outdated
+	relaxedFsync bool                           // cluster.yaml has 'fsync: relaxed'
+}
+
+// proveNothingLost returns nil only if it has proof that source contains every acknowledged entry. Otherwise the error
+// says why a loss must be assumed. That only costs a repair, while an unnoticed loss can allow a revoked build again.
+//
+// Every recovery statement passes this decision; see decideLoss. known compares source with the operators' records.
+func (c circumstances) proveNothingLost(report *node.RecoveryReport, source *node.ArchiveReport, known rollback) error {
+	// 1. Only a node's own disk or memory can show how its epoch has ended. A copy says nothing about later entries.
+	var ofNodes []node.ArchiveReport
+	for _, a := range report.Archives {
+		if a.Epoch == source.Epoch && c.isFromNode(&a) {
+			ofNodes = append(ofNodes, a)
+		}
+	}
+	if len(ofNodes) == 0 {
+		return errors.New("no node's disk or memory is left of that epoch")
+	}
+
+	// 2. Nothing may contradict the disks, because a host can put back earlier ones that are intact.
+	switch {
+	case source.Leaves != "": // it is not the newest history, or histories have forked
+		return errors.New(source.Leaves)
+	case !slices.ContainsFunc(ofNodes, func(a node.ArchiveReport) bool { return a.Index >= source.Index }):
+		return errors.New("the nodes' disks are older than this history, so they are backup copies or damaged")
+	case known.reason != "":
+		return errors.New(known.reason)
+	}
+
+	// 3. There must be proof: a planned stop, after which nothing is acknowledged, or else a quorum that has synced its
+	// writes. An archive does not say which release has written it.
+	stoppedAsPlanned := source.Ended && source.Final
+	if !stoppedAsPlanned {
+		if err := proveQuorum(report.LastVoters(), ofNodes); err != nil {
+			return err
+		}
+		if c.relaxedFsync {
+			return errors.New("cluster.yaml has 'fsync: relaxed', " +
+				"with which nodes up to release 0.12.0 kept entries only in memory")
+		}
+	}
+
+	// 4. An operator may know more. This comes last, so that later signers see the first signer's reason.
+	if c.declaredLoss {
+		return errors.New("an operator has declared the nodes' disks outdated")
+	}
+	return nil
+}
+
+// proveQuorum returns nil if the newest history would win an election among the voters of its last configuration. By
+// Raft's leader completeness, it then has every committed entry. A voter takes part only with its own, whole history:
+// another boot in the same slot is another server.
+//
+// A torn last write was never acknowledged, but damage to the end of an archive can look the same. So torn archives
+// count only if a power cut explains everything: no voter's history is missing, and none has other damage.
+func proveQuorum(voters []api.ID, histories []node.ArchiveReport) error {
+	var whole, torn int
+	for _, a := range histories {
+		if !slices.Contains(voters, a.ServerID) {
+			continue
+		}
+		switch a.Torn {
+		case "":
+			whole++
+		case node.TornLastWrite:
+			torn++
+		}
+	}
+	hasQuorum := 2*whole > len(voters)
+	isPowerCut := torn > 0 && whole+torn == len(voters)
+	if hasQuorum || isPowerCut {
+		return nil
+	}
+	return fmt.Errorf("only %d of %d nodes are left with a whole history, and the others may have had later entries",
+		whole, len(voters))
+}
+
+// isFromNode reports whether a usable history comes from a node's disk or memory.
+func (c circumstances) isFromNode(a *node.ArchiveReport) bool {
+	isFromMemory := a.Kind != node.KindArchive
+	return a.Problem == "" && (isFromMemory || c.isDisk(a))
+}
+
+// readCircumstances returns what the cluster folder around a report knows. If no command has recorded the archives'
+// origin there, the operators have chosen them, and declare backup copies with --accept-lost-entries.
+func readCircumstances(report string, declaredLoss bool) (circumstances, error) {
+	c := circumstances{isDisk: func(a *node.ArchiveReport) bool { return !isSnapshotCopy(a) }}
+	documents := manageapi.Folder(filepath.Dir(report))
+	if documents.Has(recordFile) {
+		var record restoreRecord
+		if err := record.readFrom(documents); err != nil {
+			return circumstances{}, err
+		}
+		c = record.circumstances()
+	}
+	dir := folderOfDocument(report)
+	c.declaredLoss = c.declaredLoss || declaredLoss
+	spec, err := clusterspec.Read(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	if err != nil {
+		return circumstances{}, err
+	}
+	c.relaxedFsync = spec.HasRelaxedFsync()
+	return c, nil
+}
+
+func (r *restoreRecord) circumstances() circumstances {
+	return circumstances{isDisk: r.isFromDisk, declaredLoss: r.OutdatedDisks}
+}
+
+// isFromDisk reports whether the archive's path ends with one of DiskArchives. The slashes make sure that only whole
+// path elements match.
+func (r *restoreRecord) isFromDisk(a *node.ArchiveReport) bool {
+	return slices.ContainsFunc(r.DiskArchives, func(name string) bool { return strings.HasSuffix("/"+a.Path, "/"+name) })
+}
+
+// describeTruncated lists the archives of an epoch that were not read to their end, whether or not that causes a loss.
+func describeTruncated(report *node.RecoveryReport, epoch uint64) (lines []string) {
+	for _, a := range report.Archives {
+		if a.Epoch == epoch && a.Torn != "" {
+			lines = append(lines, cli.OneLine(fmt.Sprintf("the archive of node %s (server %.16s) was read up to entry %d: %s",
+				cmp.Or(a.Slot, noSlot), a.ServerID, a.Index, a.Torn)))
+		}
+	}
+	return lines
+}
+
+// describeUnchecked names the journals' last writes if they have no Raft index, so that nothing shows whether a history
+// of that epoch has them. They cause no assumed loss, because every power cut would then need a repair.
+func (p *operatorsProof) describeUnchecked(epoch uint64) []string {
+	var checkedUntil time.Time
+	for _, record := range p.records {
+		if record.Epoch == epoch && record.Index > 0 && !record.NoQuorum {
+			checkedUntil = record.Taken
+		}
+	}
+	subjects := describeSubjects(journal.WithoutPosition(p.entries, epoch, checkedUntil))
+	if subjects == "" {
+		return nil
+	}
+	return []string{
+		"the journals have no log position for their last writes to " + subjects,
+		"Releases up to 0.12.0 recorded none. Older disks may lack these writes, so check them afterwards",
+	}
+}

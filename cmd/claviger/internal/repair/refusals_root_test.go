@@ -1,0 +1,21 @@
+package repair
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// One wrong bit in a blob makes a workload report a root that the cluster lacks.
+func TestReportOfAnUnknownRootIsMarkedAsUnverified(t *testing.T) {
+	t.Parallel()
+	c := &command{clusterState: api.Cluster{Generation: 1, GenerationIDs: []api.ID{{1}}}}
+	var task plan.Task
+	wanted := &api.Wanted{Reason: api.WantedMissing, Generation: 1, Counter: 1, Root: api.ID{3}}
+	c.adviseOnRotation(&task, &api.Policy{Counter: 1}, &plan.Plan{}, wanted)
+	if !slices.Contains(task.Says, unverifiedReportNote) {
+		t.Errorf("the advice lacks the note that the report is unverified: %q", task.Says)
+	}
+}
