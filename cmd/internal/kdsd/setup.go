@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/kds/node"
 )
 
@@ -107,7 +108,7 @@ func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, o
 	if err != nil {
 		return err
 	}
-	endpoint.listener, err = net.Listen("tcp", flags.Door)
+	endpoint.listener, err = tcp.Listen(flags.Door)
 	if err != nil {
 		return err
 	}
@@ -259,7 +260,7 @@ func (u *supervisor) runNode(ctx context.Context, c *Config, log *slog.Logger, s
 	// Test the API's host address now. The node binds it only after it has become a voter, and a failure at that point
 	// could cost the cluster its quorum.
 	host, _, _ := net.SplitHostPort(c.Listen.API)
-	trial, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	trial, err := tcp.Listen(net.JoinHostPort(host, "0"))
 	if err != nil {
 		return fmt.Errorf("listen.api: this machine cannot listen on %s: %w", host, err)
 	}

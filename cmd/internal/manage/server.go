@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -21,6 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -94,7 +94,7 @@ func (s *Server) Start(address string) (stop func()) {
 	go s.settings.watchKeys(ctx) // stop does not wait for it, because the disk may hang
 
 	// The first attempt is synchronous, so that the port is open when Start returns.
-	listener, err := net.Listen("tcp", address)
+	listener, err := tcp.Listen(address)
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
@@ -108,7 +108,7 @@ func (s *Server) Start(address string) (stop func()) {
 			if pause.For(ctx, listenRetryDelay) != nil {
 				return
 			}
-			listener, err = net.Listen("tcp", address)
+			listener, err = tcp.Listen(address)
 		}
 	})
 	return func() {

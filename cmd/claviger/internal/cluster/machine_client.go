@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 const (
@@ -88,7 +89,7 @@ func NewMachineClient(address string, setupKey ...tls.Certificate) *MachineClien
 func (c *MachineClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	host, port, _ := net.SplitHostPort(address)
 	ips, err := net.DefaultResolver.LookupHost(ctx, host) // if this fails, ips is empty, and err is returned below
-	dialer := &net.Dialer{Timeout: c.dialTimeout}
+	dialer := &tcp.Dialer{Timeout: c.dialTimeout}
 	for _, ip := range ips {
 		conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
 		if err == nil {

@@ -2,6 +2,7 @@ package connect
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,6 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -257,8 +259,9 @@ func devStoppedError(dir string) error {
 
 // Listens reports whether one of the addresses accepts a TCP connection.
 func Listens(endpoints []string) bool {
+	dialer := tcp.Dialer{Timeout: 5 * time.Second}
 	for _, e := range endpoints {
-		if conn, err := net.DialTimeout("tcp", e, 5*time.Second); err == nil {
+		if conn, err := dialer.DialContext(context.Background(), "tcp", e); err == nil {
 			return conn.Close() == nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // managementIdleTimeout ends a connection on which no data has been transferred for this long. A transfer that makes
@@ -28,7 +29,7 @@ func ManagementTransport(key ed25519.PrivateKey) (*http.Transport, error) {
 		DisableCompression:     true,
 		MaxResponseHeaderBytes: 16 << 10,
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := (&net.Dialer{Timeout: 30 * time.Second}).DialContext(ctx, network, address)
+			conn, err := (&tcp.Dialer{Timeout: 30 * time.Second}).DialContext(ctx, network, address)
 			if err != nil {
 				return nil, err
 			}

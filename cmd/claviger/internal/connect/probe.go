@@ -2,11 +2,11 @@ package connect
 
 import (
 	"context"
-	"net"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // probeDelay is how long WhileOpen waits before it probes the address. A healthy node responds sooner.
@@ -21,7 +21,7 @@ func WhileOpen(ctx context.Context, address string) (context.Context, context.Ca
 		if pause.For(ctx, probeDelay) != nil {
 			return
 		}
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		conn, err := new(tcp.Dialer).DialContext(ctx, "tcp", address)
 		if err == nil {
 			conn.Close()
 		} else if cli.IsConnectionRefused(err) {

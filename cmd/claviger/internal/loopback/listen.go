@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/tcp"
 )
 
 // Listener is the server's local socket, together with the token that callers must present.
@@ -69,7 +70,7 @@ func listenTCP(address string, listenOther func(*net.TCPAddr) (net.Listener, err
 			"--listen %.80q: the server accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
 	for attempt := 1; ; attempt++ {
-		socket, err = net.Listen("tcp", address)
+		socket, err = tcp.Listen(address)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -97,13 +98,13 @@ func listenOtherLoopback(addr *net.TCPAddr) (net.Listener, error) {
 	default:
 		return nil, nil
 	}
-	l, err := net.Listen("tcp", net.JoinHostPort(other, strconv.Itoa(addr.Port)))
+	l, err := tcp.Listen(net.JoinHostPort(other, strconv.Itoa(addr.Port)))
 	if err == nil {
 		return l, nil
 	}
 
 	// Either the port is taken or the address does not exist. Listening at an arbitrary port tells the two cases apart.
-	probe, probeErr := net.Listen("tcp", net.JoinHostPort(other, "0"))
+	probe, probeErr := tcp.Listen(net.JoinHostPort(other, "0"))
 	if probeErr != nil {
 		return nil, nil // the machine does not have the address
 	}
