@@ -1,0 +1,54 @@
+//go:build unix
+
+// Package signingtest is a randomised test of "what was revoked stays revoked". It generates sequences of commands and
+// failures, and plays them against real key nodes, in one process and in fake time. A model that shares no code with
+// the product checks three properties:
+//
+//  1. Nothing that a signer has seen removed returns with that signer's signature, unless they have asked for it and
+//     were warned. While a removal that they have signed is not in force, they sign no rotation, and get a warning
+//     with every other signature.
+//  2. A restore that reports no loss has lost nothing that its inputs could reveal. A mere power cut is no loss.
+//  3. Approvers who follow the guide and the printed advice reach a confirmed policy, after which none is blocked.
+//
+// The model reduces a policy to a set of rights (model_test.go). It finds signatures in the cluster and in the files of
+// a repair, so it does not depend on what a command claims to have signed. properties_test.go has the first two
+// properties, and advice_test.go the third.
+//
+// # Running
+//
+// -signing.seed and -signing.seeds select a range of sequences. With -v, the test prints how many had a loss, a repair,
+// a refusal and other events. The first sequence with each kind of violation is shrunk to a script. This command
+// replays one, and prints every command with its output:
+//
+//	CLAVIGER_TEST_ALL=1 go test ./cmd/claviger/internal/signingtest -v -run TestSequences -args \
+//		-signing.replay 'start threshold=2; revoke build=sgx1 by=alice; restore; rotate by=alice'
+//
+// The generator reacts to the cluster's state, so a seed can give another sequence after the product has changed. Keep
+// the script of a corrected fault in testdata.
+//
+// # Steps
+//
+//	start [nodes=3] [early] EDITS       create the cluster, the policy and a snapshot
+//	allow, revoke build=B               change one build, such as sgx2 or tdx1@fw2
+//	propose, apply [from=C] EDITS       submit a commit's file, or the current one; see document.withEdits
+//	commit as=C                         remember the current file
+//	approve, reject [pick=N]            answer a waiting proposal
+//	rotate, disable, enable, retire     change the key versions
+//	put, delete                         change the secret
+//	follow [pick=N]                     run a command that a message has printed
+//	midnight                            let the statements expire that were signed with the word "short"
+//	forget by=P                         lose a journal
+//	snapshot, backup                    take a snapshot, or copy the nodes' disks
+//	down node=S                         cut the power of one node
+//	restore [S=gone|old|damaged]        cut the power of all nodes, and restore the cluster
+//	repair [round=confirm|all-started]  run one round of a repair
+//	recover [answer=repeat|skip]        run all rounds, and answer the questions
+//	settle                              check the third property
+//
+// The option by=alice,bob names the signers, and journals=carol adds other journals to a restore or a repair.
+//
+// # What the model leaves out
+//
+// There is one operator, one policy and one secret, and commands never overlap. No workload runs; package modeltest
+// covers those. 'guest publish' is not played, because it needs a built image.
+package signingtest

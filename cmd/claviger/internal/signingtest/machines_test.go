@@ -1,0 +1,236 @@
+//go:build unix
+
+package signingtest
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/simnode"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simworld"
+)
+
+var slots = []string{"a", "b", "c"}
+
+// machine runs a key node with its management API, on the network in memory.
+type machine struct {
+	slot   string
+	port   int
+	stop   func() // nil while the machine is off
+	backup diskImage
+}
+
+// diskImage has the content of each file of a disk.
+type diskImage map[string][]byte
+
+func (m *machine) diskPath() string { return "disk-" + m.slot }
+
+func (m *machine) bootNode(ctx context.Context) {
+	check(os.MkdirAll(m.diskPath(), 0o700))
+	args := []string{"--setup", m.diskPath() + "/node.yaml", "--door", fmt.Sprint("127.0.0.1:", m.port+100)}
+	env := []string{"CLAVIGER_SIM=world.json", "CLAVIGER_MACHINE=" + m.slot}
+	m.stop = runInBackground(ctx, func(ctx context.Context) { simnode.Run(ctx, args, env, nil, io.Discard, io.Discard) })
+}
+
+// runInBackground starts a server, and returns when it is idle.
+func runInBackground(ctx context.Context, serve func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		serve(ctx)
+	}()
+	synctest.Wait()
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+func (m *machine) stopNode() {
+	if m.stop != nil {
+		m.stop()
+		m.stop = nil
+	}
+}
+
+func (m *machine) readDisk() diskImage {
+	synctest.Wait()
+	image := diskImage{}
+	check(filepath.WalkDir(m.diskPath(), func(path string, e fs.DirEntry, err error) error {
+		if err == nil && e.Type().IsRegular() {
+			image[path], err = os.ReadFile(path)
+		}
+		return err
+	}))
+	return image
+}
+
+// cutPower stops the node, and replaces its disk, so that nothing of an orderly shutdown remains.
+func (m *machine) cutPower(disk diskImage) {
+	m.stopNode()
+	check(os.RemoveAll(m.diskPath()))
+	for path, content := range disk {
+		writeFile(path, content)
+	}
+}
+
+// zeroSectors clears one sector in each archive. It spares the last record, whose damage nobody could tell from an
+// interrupted write.
+func (d diskImage) zeroSectors(depth int) {
+	const sector, lastRecord = 512, 6 << 10
+	for _, path := range slices.Sorted(maps.Keys(d)) {
+		if strings.HasSuffix(path, ".records") {
+			end := len(bytes.TrimRight(d[path], "\x00"))
+			at := max((end-lastRecord)/sector-depth, 0) * sector
+			clear(d[path][at:min(at+sector, end)])
+		}
+	}
+}
+
+// Statements expire at midnight, and waiting is cheap only while no node runs. So the nodes always boot this long
+// before midnight.
+const evening = 40 * time.Second
+
+func untilMidnight() time.Duration {
+	const day = 24 * time.Hour
+	return time.Until(time.Now().Truncate(day).Add(day))
+}
+
+func sleepUntilEvening(days int) {
+	time.Sleep(evening + time.Duration(days)*24*time.Hour)
+	time.Sleep(untilMidnight() - evening)
+}
+
+func (w *world) passMidnight(step) {
+	if untilMidnight() <= evening {
+		time.Sleep(untilMidnight() + time.Second)
+	}
+}
+
+func (w *world) bootstrapCluster(nodes int) {
+	time.Sleep(time.Until(time.Date(2027, time.March, 1, 0, 0, 0, 0, time.UTC)) - evening)
+	w.hardware = must(sim.CreateWorld("world.json"))
+	writeFile("operator.txt", w.mustRun("cluster operator-key --out operator.key --share-key share.key").stdout)
+	writeFile("registers.json", fmt.Sprintf(`{"constraint": %q}`, simworld.NodeImage.Constraint()))
+	line := "cluster init lab --from-nodes --expected registers.json --operator operator.txt"
+	for i, slot := range slots[:nodes] {
+		m := &machine{slot: slot, port: 60000 + i}
+		m.bootNode(w.ctx)
+		w.machines = append(w.machines, m)
+		line += fmt.Sprint(" --node 127.0.0.1:", m.port)
+	}
+	w.mustRun(line)
+	w.mustRun("cluster apply lab --key operator.key --yes")
+	w.connectObserver()
+}
+
+func (w *world) takeSnapshot(step) {
+	file := fmt.Sprintf("snapshot-%d.zip", w.model.clock)
+	w.runLine("cluster snapshot lab " + file) // it fails while a node is down, but still writes the file
+	if fileExists(file) {
+		w.snapshot = file
+		w.snapshotAt = w.model.clock
+	}
+}
+
+func (w *world) backUpDisks(step) {
+	for _, m := range w.machines {
+		m.backup = m.readDisk()
+	}
+	w.backupEpoch = w.model.epoch
+}
+
+// failNode cuts the power of one node, if the others keep their quorum.
+func (w *world) failNode(s step) {
+	isOff := func(m *machine) bool { return m.stop == nil }
+	at := slices.Index(slots, s.option("node"))
+	if len(w.machines) == 1 || at < 0 || slices.ContainsFunc(w.machines, isOff) {
+		return
+	}
+	w.machines[at].cutPower(w.machines[at].readDisk())
+	time.Sleep(4 * time.Second) // for an election
+}
+
+// failAllNodes cuts the power, and gives each disk the fate that the step names: gone, old or damaged.
+func (w *world) failAllNodes(s step) restoreInputs {
+	in := restoreInputs{nodes: len(w.machines), snapshot: w.snapshotAt, declared: s.has("declared")}
+	var disks []diskImage
+	for _, m := range w.machines {
+		disk := m.readDisk()
+		switch fate := s.option(m.slot); {
+		case fate == "gone":
+			disk = nil
+		case fate == "damaged":
+			disk.zeroSectors(s.number("depth", 0))
+			in.damaged = true
+		case fate == "old" && m.backup != nil:
+			disk = m.backup
+			if w.backupEpoch == w.model.epoch {
+				in.complete++
+			}
+		default:
+			in.complete++
+			in.current++
+		}
+		disks = append(disks, disk)
+	}
+	w.stopClients()
+	for i, m := range w.machines {
+		m.cutPower(disks[i])
+	}
+	return in
+}
+
+var (
+	lossRow     = regexp.MustCompile(`(?m)^LOSS `)
+	newSnapshot = regexp.MustCompile(`lab/snapshots/\S+\.zip`)
+)
+
+// restoreCluster plays a power cut and the guide's restore.
+func (w *world) restoreCluster(s step) {
+	history := w.model.history
+	in := w.failAllNodes(s)
+	sleepUntilEvening(s.number("days", 0))
+	for _, m := range w.machines {
+		m.bootNode(w.ctx)
+	}
+	line := "cluster restore lab " + w.snapshot + " --key operator.key --share-key share.key --yes"
+	for _, name := range s.list("journals") {
+		if fileExists(name + ".journal") {
+			line += " --journal " + name + ".journal"
+			in.journals = append(in.journals, name)
+		}
+	}
+	if in.declared {
+		line += " --accept-lost-entries"
+	}
+	out := w.mustRun(line)
+	w.snapshot = lastOf(newSnapshot.FindAllString(out.text, -1))
+	w.snapshotAt = w.model.clock
+
+	w.connectObserver()
+	w.model.history = nil
+	w.observePolicy(false)
+	lostAt := w.model.firstLostChange(history, w.observeSecret())
+	w.model.secretWrites = nil
+	reportsLoss := lossRow.MatchString(out.text)
+	w.report(w.model.judgeRestore(in, lostAt, reportsLoss)...)
+	w.repairers = nil
+	check(os.RemoveAll(repairFile))
+	w.noteEvent("a restore", true)
+	w.noteEvent("a loss", lostAt > 0)
+	w.noteEvent("an unreported loss", lostAt > 0 && !reportsLoss)
+}

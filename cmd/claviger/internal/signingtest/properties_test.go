@@ -1,0 +1,187 @@
+//go:build unix
+
+package signingtest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// violation is a broken property. Shrinking keeps its kind.
+type violation struct{ kind, detail string }
+
+func violationf(kind, format string, args ...any) violation {
+	return violation{kind, fmt.Sprintf(format, args...)}
+}
+
+// signing is what the model needs to know about a command that has signed something.
+type signing struct {
+	command  string // such as "policy apply"
+	signer   string
+	warnings string
+	repeats  []*statement // named by --repeat
+}
+
+// asksFor reports whether the signer has chosen to grant r.
+func (s signing) asksFor(r right) bool {
+	if s.command != "repair" {
+		return s.command != "policy apply"
+	}
+	return slices.ContainsFunc(s.repeats, func(st *statement) bool { return slices.Contains(st.result.rights(), r) })
+}
+
+// judgeSignature checks the first property for a new signature.
+func (m *model) judgeSignature(s signing, st *statement) []violation {
+	if st.Kind == "reject" {
+		return nil
+	}
+	return slices.Concat(m.judgeReturns(s, st), m.judgeOpenRemovals(s, st), m.judgeConfirmation(s, st))
+}
+
+// judgeReturns reports a removed right that st grants, unless the signer has asked for that and was warned.
+func (m *model) judgeReturns(s signing, st *statement) []violation {
+	own := m.records[s.signer]
+	for _, r := range st.adds {
+		removal := m.lastRemoval(r, st, func(old *statement) bool {
+			return slices.Contains(m.history, old) || own.hasSeen(old, r) || own.hasAskedFor(old, r)
+		})
+		if removal == nil {
+			continue
+		}
+		mayWarn := s.asksFor(r) || (s.command == "repair" && m.wasOvertaken(removal))
+		if mayWarn && r.isNamedIn(s.warnings) {
+			continue
+		}
+		rule := "unasked return"
+		if mayWarn {
+			rule = "silent return"
+		}
+		kind := fmt.Sprintf("%s/%s/%s/%s", rule, s.command, r.class, m.fateOf(removal))
+		return []violation{violationf(kind, "%s has signed for the %s, which %.8s removes", s.signer, r, removal.hash)}
+	}
+	return nil
+}
+
+// judgeOpenRemovals reports a signature that passes over a removal which the same key has signed in vain.
+func (m *model) judgeOpenRemovals(s signing, st *statement) []violation {
+	own := m.records[s.signer]
+	for _, r := range without(st.result.rights(), st.adds) {
+		removal := m.lastRemoval(r, st, func(old *statement) bool { return own.hasAskedFor(old, r) })
+		if removal == nil {
+			continue
+		}
+		if s.command == "repair" && slices.Index(m.statements, removal) > slices.Index(m.statements, st) {
+			continue // a later step of the same repair
+		}
+		rule := "silent signature"
+		if st.Kind == "rotate-keys" && r.admitsSomebody() {
+			rule = "rotation"
+		} else if r.isNamedIn(s.warnings) {
+			continue
+		}
+		kind := fmt.Sprintf("%s/%s/%s/%s", rule, s.command, r.class, m.fateOf(removal))
+		return []violation{violationf(kind, "%s has signed a %s, but their removal %.8s of the %s is not in force",
+			s.signer, st.Kind, removal.hash, r)}
+	}
+	return nil
+}
+
+// judgeConfirmation reports a signer who declares a policy current, although they have seen a newer state.
+func (m *model) judgeConfirmation(s signing, st *statement) []violation {
+	if st.Kind != "confirm-registers" {
+		return nil
+	}
+	own := m.records[s.signer]
+	if own.secret > m.secret && m.secret > 0 {
+		return []violation{violationf("confirmation/secret", "%s has confirmed a value that they replaced", s.signer)}
+	}
+	for _, r := range st.result.rights() {
+		removal := m.lastRemoval(r, st, func(old *statement) bool { return own.hasSeen(old, r) })
+		if removal != nil && !r.isNamedIn(s.warnings) {
+			return []violation{violationf("confirmation/"+r.class, "%s has confirmed the %s, which %.8s removes",
+				s.signer, r, removal.hash)}
+		}
+	}
+	return nil
+}
+
+// wasOvertaken reports whether another statement has taken the place of st, which thus never removed anything.
+func (m *model) wasOvertaken(st *statement) bool {
+	return st.appliedAt == 0 && slices.ContainsFunc(m.statements, func(other *statement) bool {
+		return other.appliedAt > 0 && other.After == st.After && other.Epoch == st.Epoch
+	})
+}
+
+func (m *model) fateOf(st *statement) string {
+	switch {
+	case slices.Contains(m.history, st):
+		return "applied"
+	case st.appliedAt > 0:
+		return "lost"
+	case st.Epoch < m.epoch:
+		return "dropped"
+	case st.Expires < today():
+		return "expired"
+	case slices.Contains(m.waiting, st):
+		return "waiting"
+	}
+	return "ended"
+}
+
+func today() string { return time.Now().UTC().Format(time.DateOnly) }
+
+// restoreInputs describes what a restore was given. Times are those of model.clock.
+type restoreInputs struct {
+	nodes    int
+	complete int // the number of undamaged disks of the last epoch, however old
+	current  int // the number of disks that are as the power cut has left them
+	damaged  bool
+	snapshot int // the time of the newest snapshot
+	journals []string
+	declared bool // with --accept-lost-entries
+}
+
+// signOfLoss names the input from which a restore can tell that entries may be missing. Without one, a quorum of
+// older disks looks the same as a cluster that stopped earlier.
+func (m *model) signOfLoss(in restoreInputs, lostAt int) string {
+	hasQuorum := in.complete > in.nodes/2
+	switch {
+	case !hasQuorum && in.damaged:
+		return "damaged disk"
+	case !hasQuorum:
+		return "missing disk"
+	case in.declared:
+		return "declaration"
+	case in.snapshot >= lostAt:
+		return "snapshot"
+	case slices.ContainsFunc(in.journals, func(name string) bool { return m.records[name].lastWrite >= lostAt }):
+		return "journal"
+	}
+	return ""
+}
+
+// judgeRestore checks the second property. lostAt is the time of the first lost change, or 0 if none is lost.
+func (m *model) judgeRestore(in restoreInputs, lostAt int, reportsLoss bool) []violation {
+	if reportsLoss && in.current == in.nodes && !in.declared {
+		return []violation{{"false loss", "the restore reports a loss after a mere power cut"}}
+	}
+	if reportsLoss || lostAt == 0 {
+		return nil
+	}
+	if sign := m.signOfLoss(in, lostAt); sign != "" {
+		return []violation{violationf("hidden loss/"+sign, "the restore has lost changes, and reports no loss")}
+	}
+	return nil
+}
+
+// warningLines returns the lines of an output that are marked as warnings.
+func warningLines(output string) (warnings string) {
+	for line := range strings.Lines(output) {
+		if strings.Contains(strings.ToLower(line), "warning") {
+			warnings += line
+		}
+	}
+	return warnings
+}

@@ -1,0 +1,201 @@
+//go:build unix
+
+package signingtest
+
+import (
+	"cmp"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"golang.org/x/crypto/ssh"
+)
+
+// Steps that can be played at any time.
+var eventSteps = map[string]func(*world, step){
+	"start":    (*world).createPolicy,
+	"snapshot": (*world).takeSnapshot,
+	"backup":   (*world).backUpDisks,
+	"down":     (*world).failNode,
+	"restore":  (*world).restoreCluster,
+	"midnight": (*world).passMidnight,
+	"repair":   (*world).playRepairRound,
+	"recover":  (*world).playWholeRepair,
+	"settle":   (*world).settlePolicy,
+}
+
+// Steps that do nothing while the whole policy is lost.
+var policySteps = map[string]func(*world, step){
+	"commit":  (*world).commitFile,
+	"allow":   (*world).changeBuild,
+	"revoke":  (*world).changeBuild,
+	"propose": (*world).submitFile,
+	"apply":   (*world).submitFile,
+	"approve": (*world).answerProposal,
+	"reject":  (*world).answerProposal,
+	"rotate":  (*world).changeKeys,
+	"disable": (*world).changeKeys,
+	"enable":  (*world).changeKeys,
+	"retire":  (*world).changeKeys,
+	"put":     (*world).changeSecret,
+	"delete":  (*world).changeSecret,
+	"follow":  (*world).followLastAdvice,
+	"forget":  (*world).loseJournal,
+}
+
+func (w *world) playStep(s step) {
+	w.played = append(w.played, s)
+	w.logf("\n# %s", s)
+	switch {
+	case eventSteps[s.verb()] != nil:
+		eventSteps[s.verb()](w, s)
+	case policySteps[s.verb()] == nil:
+		check(fmt.Errorf("unknown step %q", s))
+	case w.model.hasPolicy():
+		policySteps[s.verb()](w, s)
+	}
+}
+
+// createPolicy bootstraps the cluster, creates the policy as the commit c0, and takes a snapshot. With the word
+// "early", the snapshot lacks the policy.
+func (w *world) createPolicy(s step) {
+	for name, k := range keys {
+		writeFile(name, pem.EncodeToMemory(must(ssh.MarshalPrivateKey(k.private, name))))
+		writeFile(name+".pub", k.line)
+	}
+	w.bootstrapCluster(s.number("nodes", 1))
+	w.mustRun("cluster team acme --member alice.pub --key operator.key")
+	if s.has("early") {
+		w.takeSnapshot(s)
+	}
+	usual := step{"add=alice,bob,carol,pipeline,sgx1,tdx1@fw1", "threshold=1"}
+	w.commits["c0"] = document{Policy: policyName}.withEdits(usual).withEdits(s)
+	writeFile(policyFile, w.commits["c0"].text())
+	w.mustRun("policy propose " + policyFile + " --key alice")
+	w.judgeCommand(signing{command: "policy propose", signer: "alice"})
+	if !s.has("early") {
+		w.takeSnapshot(s)
+	}
+}
+
+const policyFile = "policies/shop.yaml"
+
+// editedFile returns the commit that the option "from" names, or else the document in force, with the step's edits.
+func (w *world) editedFile(s step) document {
+	base, found := w.commits[s.option("from")]
+	if !found {
+		base = w.model.current.document
+	}
+	return base.withEdits(s)
+}
+
+func (w *world) commitFile(s step) { w.commits[s.option("as")] = w.editedFile(s) }
+
+// signInTurn lets the step's signers run a command, until the policy changes. These words of the step vary that:
+//
+//	short     the statement expires at midnight
+//	json      the signers read the JSON output
+//	api       the signers post the request to their admin API instead, if there is a request
+//	approve   the later signers approve the proposal of the first
+func (w *world) signInTurn(s step, request map[string]any, args ...string) {
+	last := lastOf(w.model.history)
+	known := len(w.model.statements)
+	if s.has("short") {
+		args = append(args, "--expires", today())
+	}
+	for _, signer := range s.list("by") {
+		if s.has("approve") && len(w.model.statements) > known {
+			args = []string{"policy", "approve", policyName, "--proposal", w.model.statements[known].hash}
+			request = nil
+		}
+		switch {
+		case lastOf(w.model.history) != last:
+			return
+		case s.has("api") && request != nil:
+			w.signThroughAPI(signer, request)
+		case s.has("json"):
+			w.runAs(signer, append(args, "--json")...)
+		default:
+			w.runAs(signer, args...)
+		}
+	}
+}
+
+func (w *world) changeBuild(s step) {
+	constraint := newEntry(s.option("build")).constraint()
+	w.signInTurn(s, map[string]any{s.verb(): constraint}, "policy", s.verb(), policyName, constraint)
+}
+
+func (w *world) submitFile(s step) {
+	d := w.editedFile(s)
+	writeFile(policyFile, d.text())
+	if s.verb() == "apply" {
+		w.signInTurn(s, nil, "policy", "apply", "policies")
+		return
+	}
+	w.signInTurn(s, map[string]any{"document": d, "after": lastOf(w.model.history).hash}, "policy", "propose", policyFile)
+}
+
+func (w *world) answerProposal(s step) {
+	if waiting := w.model.waiting; len(waiting) > 0 {
+		proposal := waiting[s.number("pick", 0)%len(waiting)]
+		w.signInTurn(s, nil, "policy", s.verb(), policyName, "--proposal", proposal.hash)
+	}
+}
+
+func (w *world) changeKeys(s step) {
+	version := cmp.Or(s.option("version"), "1")
+	switch s.verb() {
+	case "rotate":
+		w.signInTurn(s, map[string]any{"rotate": true}, "key", "rotate", policyName)
+	case "enable":
+		w.signInTurn(s, nil, "key", "enable", policyName)
+	case "disable":
+		w.signInTurn(s, nil, "key", "disable", policyName, "--key-version", version)
+	case "retire":
+		w.signInTurn(s, nil, "key", "retire", policyName, "--key-version", version, "--lose-data-unsafe")
+	}
+}
+
+// newValueFile returns a file with the next value of the secret.
+func (w *world) newValueFile() string {
+	w.values++
+	writeFile("value", strings.Repeat("x", w.values))
+	return "value"
+}
+
+func (w *world) changeSecret(s step) {
+	args := []string{"secret", s.verb(), secretName}
+	file := w.newValueFile() // a deletion has a number too
+	if s.verb() == "put" {
+		args = append(args, "--file", file)
+	}
+	if len(s.list("by")) > 1 {
+		args = append(args, "--out", "secret.request")
+	}
+	w.signSecret(args, s.list("by"))
+}
+
+// signSecret lets the first signer run a command, and the others approve its request as the output tells them.
+func (w *world) signSecret(args, signers []string) {
+	for _, file := range flagValues(args, "--out") {
+		check(os.RemoveAll(file))
+	}
+	for _, signer := range signers {
+		args = findCommand(w.runAs(signer, args...).text, "secret approve")
+		if args == nil {
+			return
+		}
+	}
+}
+
+// loseJournal deletes a journal, unless that could be the only record of the policy's creation.
+func (w *world) loseJournal(s step) {
+	name := s.option("by")
+	if slices.Contains(keyNames, name) && !w.played[0].has("early") {
+		check(os.RemoveAll(name + ".journal"))
+		w.model.records[name] = newRecords()
+	}
+}

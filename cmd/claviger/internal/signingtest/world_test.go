@@ -1,0 +1,361 @@
+//go:build unix
+
+package signingtest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/adminapi"
+	"github.com/claviger/claviger/cmd/claviger/internal/key"
+	"github.com/claviger/claviger/cmd/claviger/internal/operate"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// world is a cluster with one policy, and the files of its people in the working directory.
+type world struct {
+	outcome
+	ctx          context.Context
+	model        *model
+	commandStart time.Time
+
+	hardware    *sim.World
+	machines    []*machine
+	observer    *client.Client
+	servers     map[string]func() // stops the 'claviger api' of a key
+	snapshot    string
+	snapshotAt  int
+	backupEpoch uint64
+
+	commits   map[string]document
+	values    int      // the number of secret values so far
+	advised   result   // the last signer's command that has printed commands
+	skipped   []string // the ids that anybody has given to --skip
+	repairers []string // who has taken part in a whole repair since the last restore
+}
+
+// outcome is what remains of a sequence.
+type outcome struct {
+	played     script
+	violations []violation
+	firstSeen  map[string]int // for each kind of violation, the number of steps up to it
+	events     map[string]bool
+	transcript []string
+}
+
+func check(err error) {
+	if err != nil {
+		panic(violation{"harness", err.Error()})
+	}
+}
+
+func must[V any](value V, err error) V {
+	check(err)
+	return value
+}
+
+func lastOf[V any](list []V) (last V) {
+	if len(list) > 0 {
+		last = list[len(list)-1]
+	}
+	return last
+}
+
+func writeFile[T string | []byte](path string, content T) {
+	check(os.MkdirAll(filepath.Dir(path), 0o700))
+	check(os.WriteFile(path, []byte(content), 0o600))
+}
+
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+func (o *outcome) logf(format string, args ...any) {
+	o.transcript = append(o.transcript, fmt.Sprintf(format, args...))
+}
+
+func (o *outcome) report(violations ...violation) {
+	for _, v := range violations {
+		o.logf("VIOLATION %s: %s", v.kind, v.detail)
+		if o.firstSeen[v.kind] == 0 {
+			o.firstSeen[v.kind] = len(o.played)
+			o.violations = append(o.violations, v)
+		}
+	}
+}
+
+func (o *outcome) noteEvent(name string, happened bool) {
+	if happened {
+		o.events[name] = true
+	}
+}
+
+var commandGroups = map[string]func(*cli.Streams) *cobra.Command{
+	"api": adminapi.Command, "cluster": operate.Command, "key": key.Command,
+	"policy": policy.Command, "repair": repair.Command, "secret": secret.Command,
+}
+
+func runClaviger(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	env := []string{"CLAVIGER_SIM=world.json", "CLAVIGER_CLUSTER=lab", "HOME=."}
+	return clitest.Program(commandGroups[args[0]])(ctx, args, env, strings.NewReader(""), stdout, stderr)
+}
+
+// result is a finished command.
+type result struct {
+	args   []string
+	ok     bool
+	stdout string
+	text   string // of both streams
+}
+
+func flagValues(args []string, flag string) (values []string) {
+	for i := 1; i < len(args); i++ {
+		if args[i-1] == flag {
+			values = append(values, args[i])
+		}
+	}
+	return values
+}
+
+func (r result) signer() string { return lastOf(flagValues(r.args, "--key")) }
+
+func (r result) commandName() string {
+	if r.args[0] == "repair" {
+		return "repair"
+	}
+	return r.args[0] + " " + r.args[1]
+}
+
+// warnings returns what the command has marked as a warning. A script that asks for JSON sees only that.
+func (r result) warnings() string {
+	if !slices.Contains(r.args, "--json") {
+		return warningLines(r.text)
+	}
+	return jsonWarnings(r.stdout)
+}
+
+// jsonWarnings returns the values of all fields with the name "warnings".
+func jsonWarnings(text string) (warnings string) {
+	for _, rest := range strings.Split(text, `"warnings":`)[1:] {
+		var value json.RawMessage
+		check(json.NewDecoder(strings.NewReader(rest)).Decode(&value))
+		warnings += string(value)
+	}
+	return warnings
+}
+
+func (w *world) advanceClock() {
+	w.model.clock++
+	time.Sleep(50 * time.Millisecond)
+	w.commandStart = time.Now()
+}
+
+func (w *world) runCommand(args []string) result {
+	w.advanceClock()
+	var stdout, stderr processtest.Log
+	code := runClaviger(w.ctx, args, &stdout, &stderr)
+	r := result{args: args, ok: code == 0, stdout: stdout.String(), text: stdout.String() + stderr.String()}
+	w.logf("$ claviger %s\n%s[exit %d]", strings.Join(args, " "), r.text, code)
+	return r
+}
+
+func (w *world) runLine(line string) result { return w.runCommand(strings.Fields(line)) }
+
+// mustRun ends the sequence if the command fails.
+func (w *world) mustRun(line string) result {
+	r := w.runLine(line)
+	if !r.ok {
+		panic(violation{"failed/" + r.commandName(), lastOf(slices.Collect(strings.Lines(r.text)))})
+	}
+	return r
+}
+
+// runAs runs a command with a key, and judges whatever it has signed.
+func (w *world) runAs(signer string, args ...string) result {
+	r := w.runCommand(slices.Concat(args, []string{"--key", signer}))
+	s := signing{command: r.commandName(), signer: signer, warnings: r.warnings()}
+	for _, id := range flagValues(args, "--repeat") {
+		if st := w.model.findStatement(id); st != nil {
+			s.repeats = append(s.repeats, st)
+		}
+	}
+	givenUp := flagValues(args, "--skip")
+	w.skipped = append(w.skipped, without(givenUp, w.skipped)...)
+	if s.command == "policy reject" && r.ok {
+		givenUp = flagValues(args, "--proposal")
+	}
+	for _, id := range givenUp {
+		w.model.giveUp(signer, w.model.findStatement(id))
+	}
+	if args[0] != "secret" {
+		w.judgeCommand(s)
+	} else if r.ok {
+		w.judgeSecretWrite(s)
+	}
+	if len(printedCommands(r.text)) > 0 {
+		w.advised = r
+		w.noteEvent("a refusal", !r.ok)
+	}
+	return r
+}
+
+// sighting is a statement with the signatures that it has in one place.
+type sighting struct {
+	*statement
+	by []string
+}
+
+// judgeCommand finds the signatures that a command has made, whatever its output and its exit code say.
+func (w *world) judgeCommand(s signing) {
+	m := w.model
+	own := m.records[s.signer]
+	isRepair := s.command == "repair"
+	inCluster := w.observePolicy(isRepair)
+	seen := inCluster
+	if isRepair { // its signatures travel in files until they are complete
+		seen = slices.Concat(seen, w.observeFile(repairFile), w.observeFile(s.signer+".journal"))
+	}
+	var signed []*statement
+	for i, st := range seen {
+		if st.signers[s.signer] || !slices.Contains(st.by, s.signer) {
+			continue
+		}
+		st.signers[s.signer] = true
+		st.chosen = st.chosen || len(s.repeats) > 0
+		own.signed[st.statement] = true
+		signed = append(signed, st.statement)
+		if i < len(inCluster) {
+			own.lastWrite = m.clock
+		}
+	}
+	for _, st := range signed {
+		w.report(m.judgeSignature(s, st)...)
+		w.noteEvent("a signature by "+s.command, true)
+		w.noteEvent("a repair", isRepair && st.appliedAt > 0 && st.Kind != "move-holders")
+	}
+	if len(signed) > 0 {
+		for _, st := range m.history {
+			own.witnessed[st] = true
+		}
+	}
+}
+
+func (w *world) judgeSecretWrite(s signing) {
+	m := w.model
+	w.report(m.judgeSignature(s, &statement{Kind: "secret", result: m.current})...)
+	w.noteEvent("a signature by "+s.command, true)
+	before := m.secret
+	version := w.observeSecret()
+	if m.secret != before {
+		m.secretWrites = append(m.secretWrites, secretWrite{version, m.clock})
+		m.records[s.signer].secret = w.values
+		m.records[s.signer].lastWrite = m.clock
+	}
+}
+
+func (w *world) connectObserver() {
+	w.observer = must(client.Open("lab/cluster.json", client.Config{Root: w.hardware.Root()}))
+}
+
+func (w *world) stopClients() {
+	if w.observer != nil {
+		w.observer.Close()
+	}
+	for _, stop := range w.servers {
+		stop()
+	}
+	clear(w.servers)
+}
+
+// observePolicy copies the cluster's state into the model.
+func (w *world) observePolicy(byRepair bool) (seen []sighting) {
+	m := w.model
+	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+	defer cancel()
+	p, err := w.observer.Policy(ctx, policyName)
+	m.epoch = w.observer.Epoch()
+	m.waiting = nil
+	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeNotFound {
+		return nil
+	}
+	check(err)
+	m.history = nil
+	for _, applied := range p.Steps {
+		st := m.noteStatement(applied.Statement, byRepair)
+		if st.appliedAt == 0 {
+			st.appliedAt = m.clock
+		}
+		m.history = append(m.history, st)
+		m.current = st.result
+		seen = append(seen, sighting{st, ownersOf(applied.Signatures)})
+	}
+	for _, open := range p.Open {
+		st := m.noteStatement(open.Statement, byRepair)
+		m.waiting = append(m.waiting, st)
+		seen = append(seen, sighting{st, ownersOf(open.Signatures)})
+	}
+	m.counter = int(p.Counter)
+	return seen
+}
+
+// observeFile returns the statements that a repair has signed into a file.
+func (w *world) observeFile(path string) (seen []sighting) {
+	if !fileExists(path) {
+		return nil
+	}
+	for text := range strings.Lines(string(must(os.ReadFile(path)))) {
+		var line struct {
+			Entry struct {
+				Time       time.Time
+				Statement  string
+				Signatures [][]byte
+			}
+		}
+		check(json.Unmarshal([]byte(text), &line))
+		if e := line.Entry; e.Statement != "" && !e.Time.Before(w.commandStart) {
+			seen = append(seen, sighting{w.model.noteStatement(e.Statement, true), ownersOf(e.Signatures)})
+		}
+	}
+	return seen
+}
+
+const secretName = policyName + "/db"
+
+// observeSecret copies the number of the secret's value, which is its length, into the model.
+func (w *world) observeSecret() (version int) {
+	var info struct{ Version, Size int }
+	if w.values > 0 && w.model.hasPolicy() {
+		if r := w.runLine("secret show " + secretName + " --json --key " + w.model.approvers()[0]); r.ok {
+			check(json.Unmarshal([]byte(r.stdout), &info))
+		}
+	}
+	w.model.secret = info.Size
+	return info.Version
+}
+
+func (w *world) isConfirmed() bool {
+	if !w.model.hasPolicy() {
+		return false
+	}
+	request := api.RegisterCountRequest{Constraint: "POLICY:" + w.model.statements[0].hash}
+	return must(w.observer.CountRegisters(w.ctx, request)).Confirmed
+}
