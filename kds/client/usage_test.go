@@ -10,15 +10,15 @@ import (
 )
 
 func TestUsageOfAnOlderNodeMayBeIncomplete(t *testing.T) {
-	for revision, want := range map[string]bool{"17": true, "18": false} {
-		inSite(t, func(s *site) {
+	inSite(t, func(s *site) {
+		for revision, want := range map[string]bool{"17": true, "18": false} {
 			reply := api.Usage{Policy: api.ID{1}}
 			answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set(api.RevisionHeader, revision)
 				json.NewEncoder(w).Encode(reply)
 			})
-			s.startNode("a:1", func(n *nodeConfig) { n.build = func(http.Handler) http.Handler { return answer } })
-			c := s.newClient([]string{"a:1"}, noMembers)
+			s.startNode("a:"+revision, func(n *nodeConfig) { n.build = func(http.Handler) http.Handler { return answer } })
+			c := s.newClient([]string{"a:" + revision}, noMembers)
 			reply.ClusterID = c.cfg.ClusterID
 			read := govern.Statement{
 				Claviger: govern.Label, Kind: govern.Read, Cluster: reply.ClusterID, Epoch: 1, Name: "acme", Expires: "2027-01-01",
@@ -34,6 +34,6 @@ func TestUsageOfAnOlderNodeMayBeIncomplete(t *testing.T) {
 			if usage.Forgotten != want {
 				s.Errorf("revision %s: Forgotten = %t, want %t", revision, usage.Forgotten, want)
 			}
-		})
-	}
+		}
+	})
 }
