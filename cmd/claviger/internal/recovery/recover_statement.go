@@ -93,7 +93,9 @@ func (f *recoverApproveFlags) checkKnownLoss(s *cli.Streams, report *node.Recove
 	if view.Loss == "" || f.acceptLostEntries {
 		return nil
 	}
-	hasClosed := slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool { return isClosedArchive(report, a) })
+	hasClosed := slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
+		return isClosedArchive(report, a)
+	})
 	if view.rollback.reason == "" || hasClosed {
 		s.Notice("warning: the statement assumes lost entries, so the cluster will need 'claviger repair'. " +
 			"If more archives are left, start the recovery again with them. One that is CLOSED needs shares")
@@ -101,7 +103,8 @@ func (f *recoverApproveFlags) checkKnownLoss(s *cli.Streams, report *node.Recove
 	}
 	return cli.Usagef("the source is an outdated copy: %s of the cluster.\n"+
 		"Recover from a newer archive, or add --accept-lost-entries and read the statement again.\n"+
-		"If another operator has already signed without that flag, all sign again with a higher --epoch", view.rollback.reason)
+		"If another operator has already signed without that flag, all sign again with a higher --epoch",
+		view.rollback.reason)
 }
 
 // buildStatement derives the recovery statement from the flags and the report.
