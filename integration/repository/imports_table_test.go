@@ -51,6 +51,7 @@ var groups = []string{
 func groupRule(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
+		"cmd/claviger/internal/access", "cmd/claviger/internal/buildmatch", "cmd/claviger/internal/gate",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/userinput", "cmd/claviger/internal/admin",
 	}, others...), sim: true}
@@ -101,8 +102,9 @@ var importTable = map[string]rule{
 	"internal/testing/faulttest":     {},
 	"internal/testing/egotest":       {may: []string{"attest", "attest/oereport"}, sim: true},
 	"cmd/claviger/internal/repair/plan": {may: []string{
-		"cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
+		"cmd/claviger/internal/access", "cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
 	}},
+	"cmd/claviger/internal/access":      {may: []string{"attest", "cmd/claviger/internal/buildmatch", "kds/govern"}},
 	"cmd/claviger/internal/buildmatch":  {may: []string{"attest", "kds/api", "kds/govern"}},
 	"cmd/claviger/internal/gcefirmware": {pure: true, random: true},
 	"internal/testing/firmwaretest":     {pure: true},
@@ -465,6 +467,7 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
+	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/cluster", "cmd/claviger/internal/repair/plan"),
 	"cmd/claviger/internal/admin": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/firmware", "cmd/claviger/internal/repair/plan",

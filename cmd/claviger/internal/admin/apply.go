@@ -3,13 +3,12 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -54,11 +53,16 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 
 	outcomes := make([]Outcome, len(documents))
 	for i, d := range documents {
-		outcomes[i] = try(func() (*Plan, error) { return s.Plan(ctx, fromCheckout(d, options.Create)) })
+		outcomes[i] = try(func() (*Plan, error) { return s.planFrom(ctx, gate.FromFile, fromCheckout(d, options.Create)) })
 	}
 	for i, planned := range outcomes {
-		if planned.Err == nil && options.signs(planned.Plan) {
+		if planned.Err != nil || !options.signs(planned.Plan) {
+			continue
+		}
+		if !planned.Plan.IsDone() {
 			outcomes[i] = try(func() (*Plan, error) { return s.addMissingApprovals(ctx, planned.Plan) })
+		} else if len(planned.Plan.reverted) > 0 {
+			outcomes[i] = try(func() (*Plan, error) { return s.withdrawReverted(ctx, planned.Plan) })
 		}
 	}
 	return outcomes, nil
@@ -66,7 +70,31 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 
 func (o ApplyOptions) signs(p *Plan) bool {
 	isReviewed := len(o.Only) == 0 || slices.Contains(o.Only, p.Statement)
-	return o.Sign && isReviewed && !p.IsDone()
+	return o.Sign && isReviewed
+}
+
+// withdrawReverted withdraws what the session's keys have proposed from a file that now equals the policy. Otherwise an
+// approver with an outdated checkout could still complete the reverted change.
+func (s *Session) withdrawReverted(ctx context.Context, p *Plan) (*Plan, error) {
+	var withdrawn gate.Warnings
+	for _, hash := range p.reverted {
+		rejection, err := s.planFrom(ctx, gate.FromFile, Rejection(p.Policy, hash.String()))
+		if err != nil {
+			return nil, err
+		}
+		if !rejection.IsDone() {
+			if _, err := s.addMissingApprovals(ctx, rejection); err != nil {
+				return nil, err
+			}
+		}
+		withdrawn.Addf(gate.WarnProposalWithdrawn, "your proposal %s was withdrawn, because the file no longer has its change", hash)
+	}
+	p, err := s.planFrom(ctx, gate.FromFile, Propose(p.InForce, p.Policy))
+	if err != nil {
+		return nil, err
+	}
+	p.Warnings.Add(withdrawn...)
+	return p, nil
 }
 
 // CheckReviewed returns an error if one of the hashes is neither in the outcomes' plans nor in their policies' histories.
@@ -96,22 +124,14 @@ func (s *Session) addMissingApprovals(ctx context.Context, p *Plan) (*Plan, erro
 	if p.Parsed.Kind == govern.Create {
 		return s.approveWith(ctx, p, s.keys)
 	}
-	var proposal waitingProposal
-	if open := p.proposal(); open != nil {
-		signers, err := signersOf(p.Text, open.Signatures)
-		if err != nil {
-			return nil, err
-		}
-		proposal.signers = signers
-	}
-
 	var keys []string
 	hasSigned := false
 	for _, file := range s.keys {
-		key, known := publicKeyOf(file)
-		if known && proposal.isSignedBy(key) {
+		key, err := gate.ReadPublicKey(file)
+		known := err == nil
+		if known && p.IsSignedBy(key) {
 			hasSigned = true
-		} else if !known || isApprover(p.InForce, key) {
+		} else if !known || gate.IsApprover(p.InForce, key) {
 			keys = append(keys, file)
 		}
 	}
@@ -126,128 +146,25 @@ func (s *Session) addMissingApprovals(ctx context.Context, p *Plan) (*Plan, erro
 
 // fromCheckout is like Propose, for a file that may be outdated and that a job signs unattended.
 func fromCheckout(d *govern.Document, mayCreate bool) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
-		// 1. A missing policy may have been lost. Creating it from today's file would give it another id, and so other keys.
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
+		// A missing policy may have been lost. Creating it from today's file would give it another id, and so other keys.
 		p, events, err := Inspect(ctx, v, d.Policy)
 		if Code(err) == CodeNotFound {
 			if mayCreate {
 				return draftCreation(v, d, false)
 			}
-			return nil, nil, errorf(CodeNotFound, "the cluster has no policy %s.\nIf it is new, add --create. If a recovery has lost it, use 'claviger repair'", d.Policy)
+			return nil, errorf(CodeNotFound, "the cluster has no policy %s.\nIf it is new, add --create. If a recovery has lost it, use 'claviger repair'", d.Policy)
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-
-		// 2. Until a repair, the history may lack revocations. So not even an equal file counts as being in force.
-		if err := s.checkRepaired(ctx, v, &p); err != nil {
-			return nil, nil, err
-		}
-		st, says, err := s.draftReplacement(v, &p, events, d)
+		draft, err := s.draftReplacement(v, &p, events, d)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-
-		// 3. The file may predate an emergency revocation.
-		remarks, err := checkNotOutdated(slices.Concat(s.journalHistory(v, &p), events), d)
-		if err != nil {
-			return nil, nil, err
-		}
-		if forgotten := p.Accepted - uint64(len(events)); forgotten > 0 {
-			remarks = append(remarks, fmt.Sprintf("WARNING: the cluster no longer stores %s. Check that this restores nothing that was removed then",
-				cli.Count(forgotten, "older statement")))
-		}
-
-		// 4. After a commit and its revert, the cluster would refuse the first statement as withdrawn.
-		return st, append(says, remarks...), s.avoidReplacedStatements(v, st)
+		// After a commit and its revert, the cluster would refuse the first statement as withdrawn.
+		return draft, s.avoidReplacedStatements(v, draft.Statement)
 	}
-}
-
-func (s *Session) checkRepaired(ctx context.Context, v *connect.View, p *api.Policy) error {
-	if p.Epoch != v.Now.Epoch {
-		return errorf(CodeStale, "the cluster was recovered while this command ran. Run it again")
-	}
-	if s.journalIsAhead(v, p) {
-		return journalAheadError(p.Name)
-	}
-	unconfirmed, err := awaitsConfirmation(ctx, v, p.ID)
-	if err != nil {
-		return err
-	}
-	if unconfirmed {
-		return errorf(CodeUnconfirmed, "a recovery may have lost changes of %s.\nIts approvers must first confirm it with 'claviger repair'", p.Name)
-	}
-	return nil
-}
-
-// journalHistory returns the applied statements that the journals have, if the cluster has dropped some of a policy's history.
-// They are not verified, so they may only be a reason to refuse.
-func (s *Session) journalHistory(v *connect.View, p *api.Policy) (history []govern.Event) {
-	if p.Accepted == uint64(len(p.Steps)) {
-		return nil
-	}
-	for _, e := range s.journalEntries(v) {
-		if e.Policy != p.ID || !e.Done {
-			continue
-		}
-		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
-			history = append(history, govern.Event{Statement: st})
-		}
-	}
-	return history
-}
-
-// checkNotOutdated refuses a document that brings back something that the history has removed. An earlier document that only
-// removes things gets a remark instead, because reverting a commit is a usual way to revoke a build.
-func checkNotOutdated(history []govern.Event, d *govern.Document) (remarks []string, err error) {
-	current := govern.InForce(history)
-	restored := warnOfRevokedBuilds(history, d)
-	if len(restored) == 0 {
-		restored = warnOfFormerEntries(history, d)
-	}
-	restored = append(restored, warnOfRemovedSigners(history, d)...)
-
-	isEarlier := slices.ContainsFunc(history, func(e govern.Event) bool { return SameDocument(e.Document, d) })
-	if len(restored) == 0 && restoresSetting(history, d) {
-		restored = govern.Differences(current, d)
-	}
-	if len(restored) > 0 {
-		return nil, errorf(CodeOutdated, "the file would undo a later change of %s:\n%s\n"+
-			"Update your checkout, or copy the output of 'claviger policy show %[1]s --document' into the file. To undo that change on purpose, use 'claviger policy propose'",
-			d.Policy, strings.ReplaceAll(strings.Join(restored, "\n"), "WARNING: ", ""))
-	}
-	if isEarlier {
-		remarks = append(remarks, "WARNING: the file equals an earlier version of the policy. Check that your checkout is up to date")
-	}
-	return remarks, nil
-}
-
-// restoresSetting reports whether d changes a setting back to an earlier value. It compares each setting separately, because an
-// outdated file may have new edits too, such as the next release's build.
-func restoresSetting(history []govern.Event, d *govern.Document) bool {
-	current := settingsOf(govern.InForce(history))
-	for i, value := range settingsOf(d) {
-		hadValue := func(e govern.Event) bool { return e.Document != nil && settingsOf(e.Document)[i] == value }
-		if value != current[i] && slices.ContainsFunc(history, hadValue) {
-			return true
-		}
-	}
-	return false
-}
-
-// settingsOf returns what a change can reverse in a document, apart from its builds, approvers and writers.
-func settingsOf(d *govern.Document) []string {
-	return []string{jsonText(d.Approvers.Threshold), jsonText(d.Keys), d.Freshness, jsonText(d.Limits), jsonText(d.Certificates)}
-}
-
-// warnOfFormerEntries finds the entries that d restores although they were removed or edited, for example to require newer firmware.
-func warnOfFormerEntries(history []govern.Event, d *govern.Document) (says []string) {
-	for _, entry := range entriesNotIn(d.Allow, govern.InForce(history).Allow) {
-		if slices.ContainsFunc(history, func(e govern.Event) bool { return e.Document != nil && hasEntry(e.Document.Allow, entry) }) {
-			says = append(says, "this restores an entry that was removed or edited: "+entry.String())
-		}
-	}
-	return says
 }
 
 // avoidReplacedStatements postpones the expiry of st until it is no statement that the signer has replaced by another proposal.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -19,6 +20,9 @@ import (
 // It signs nothing if the statement has been applied, which makes it safe to repeat after a timeout. It does not modify planned.
 func (s *Session) Approve(ctx context.Context, planned *Plan) (*Plan, error) {
 	if planned.State == Unchanged {
+		if !planned.GivesUp.IsZero() {
+			journal.Append(s.streams, s.journalsToWrite(), journal.Entry{Cluster: planned.Current.ClusterID, Skip: planned.GivesUp})
+		}
 		return new(*planned), nil
 	}
 	p, err := s.approveWith(ctx, planned, s.keys)
@@ -30,7 +34,8 @@ func (s *Session) Approve(ctx context.Context, planned *Plan) (*Plan, error) {
 
 func (s *Session) approveWith(ctx context.Context, planned *Plan, keys []string) (*Plan, error) {
 	p := planned.copyToSign()
-	err := s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
+	var cleared gate.Clearance
+	err := s.reader.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		if err := p.refresh(ctx, v); err != nil {
 			return err
 		}
@@ -44,12 +49,14 @@ func (s *Session) approveWith(ctx context.Context, planned *Plan, keys []string)
 		if p.Parsed.Expired(v.Target.Now()) {
 			return errorf(CodeStale, "nothing was signed: the statement expired on %s. Plan the change again", p.Expires)
 		}
-		return s.checkJournal(v, p)
+		const preview = false
+		cleared, err = s.passGate(ctx, v, p, preview)
+		return err
 	})
 	if err != nil || p.IsDone() {
 		return p, err
 	}
-	signatures, err := s.signWith(ctx, keys, p.Text)
+	signatures, err := s.signWith(ctx, keys, cleared)
 	if err != nil {
 		return nil, err
 	}
@@ -60,12 +67,12 @@ func (s *Session) approveWith(ctx context.Context, planned *Plan, keys []string)
 func (p *Plan) copyToSign() *Plan {
 	next := *p
 	next.Signed = nil
-	next.Ends = []Ending{}
-	next.Warnings = []string{}
+	next.Ends = []gate.Ending{}
+	next.Warnings = append(gate.Warnings{}, p.lasting...)
 	return &next
 }
 
-func (s *Session) signWith(ctx context.Context, keys []string, text []byte) (signatures [][]byte, err error) {
+func (s *Session) signWith(ctx context.Context, keys []string, cleared gate.Clearance) (signatures [][]byte, err error) {
 	if len(keys) == 0 {
 		return nil, cli.Usagef("there is no key to sign with: specify one with --key")
 	}
@@ -73,7 +80,7 @@ func (s *Session) signWith(ctx context.Context, keys []string, text []byte) (sig
 		return nil, err
 	}
 	for _, key := range keys {
-		signature, err := Sign(ctx, s.streams, key, text)
+		signature, err := gate.Sign(ctx, s.streams, key, cleared)
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +100,7 @@ func (s *Session) Submit(ctx context.Context, planned *Plan, signatures [][]byte
 
 // submit sends signatures to the cluster, and records the outcome in p.
 func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) error {
-	signers, err := signersOf(p.Text, signatures)
+	signers, err := gate.SignersOf(p.Text, signatures)
 	if err != nil {
 		return err
 	}
@@ -101,12 +108,13 @@ func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) erro
 		p.Signed = append(p.Signed, key.Fingerprint())
 	}
 	return s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
-		// Check after the signing, which can take minutes, and before a journal records the signatures.
+		// Check again after the signing, which can take minutes, and before a journal records the signatures.
 		p.Current, err = Find(ctx, v, cmp.Or(p.Policy, p.Statement)) // the hash of a creation is the policy's id
 		if err != nil {
 			return err
 		}
-		if err := p.checkWaiting(ctx, v, signers); err != nil {
+		const preview = false
+		if _, err := s.passGate(ctx, v, p, preview, signers...); err != nil {
 			return err
 		}
 		reply, err := s.sendRecorded(ctx, v, p, signatures)
@@ -120,10 +128,13 @@ func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) erro
 			p.State = Applied
 		}
 		if p.Parsed.Kind == govern.Create {
-			p.Unconfirmed, _ = awaitsConfirmation(ctx, v, reply.Policy) // only advice: the policy exists in any case
+			p.Unconfirmed, _ = gate.AwaitsConfirmation(ctx, v, reply.Policy) // only advice: the policy exists in any case
+		}
+		if p.Unconfirmed {
+			p.Warnings.Addf(gate.WarnUnconfirmed, "the new policy awaits a confirmation, because a recovery may have lost it")
 		}
 		if p.Missing > 0 || p.Unconfirmed {
-			p.Reference = referenceTo(ctx, v, p.Name, reply.Policy)
+			p.Reference = gate.Reference(ctx, v, p.Name, reply.Policy)
 		}
 		return nil
 	})
@@ -183,7 +194,7 @@ func (s *Session) describeNonApprovers(policy *api.Policy, signers []govern.Key)
 		return ""
 	}
 	for i, key := range signers {
-		if isApprover(govern.InForce(history), key) {
+		if gate.IsApprover(govern.InForce(history), key) {
 			continue
 		}
 		name := key.Fingerprint()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -15,30 +16,30 @@ import (
 
 // Create creates a policy. fresh declares that it has never existed, so that no recovery can have lost it.
 func Create(d *govern.Document, fresh bool) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, d.Policy)
 		if Code(err) == CodeNotFound {
 			return draftCreation(v, d, fresh)
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		if !SameDocument(govern.InForce(events), d) {
-			return nil, nil, Coded(CodeExists, cli.Usagef("%s already exists with another document: propose a change instead of a new policy", d.Policy))
+		if !access.SameDocument(govern.InForce(events), d) {
+			return nil, Coded(CodeExists, cli.Usagef("%s already exists with another document: propose a change instead of a new policy", d.Policy))
 		}
-		return nil, nil, AlreadySo(govern.Create, &p, events, "the policy already exists with this document")
+		return nil, alreadySo(govern.Create, &p, events, "the policy already exists with this document")
 	}
 }
 
 // Propose puts a document in force, whether or not its policy exists. If id is not empty, it changes only that policy.
 func Propose(d *govern.Document, id string) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, cmp.Or(id, d.Policy))
 		if id == "" && Code(err) == CodeNotFound {
 			return draftCreation(v, d, false)
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		return s.draftReplacement(v, &p, events, d)
 	}
@@ -47,13 +48,13 @@ func Propose(d *govern.Document, id string) Change {
 // Replace replaces a policy's document by an edited copy. after is the policy's last statement at the time of the copy, so that
 // the edit cannot undo a later revocation.
 func Replace(which string, d *govern.Document, after api.ID) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		if p.Last != after && !SameDocument(govern.InForce(events), d) {
-			return nil, nil, errorf(CodeStale, "%s has changed since you read it. Read it again, and repeat your edit", p.Name)
+		if p.Last != after && !access.SameDocument(govern.InForce(events), d) {
+			return nil, errorf(CodeStale, "%s has changed since you read it. Read it again, and repeat your edit", p.Name)
 		}
 		return s.draftReplacement(v, &p, events, d)
 	}
@@ -79,19 +80,25 @@ func AllowFirmware(which string, extend func([]firmware.Entry) ([]firmware.Entry
 }
 
 func allowChosen(which string, choose func(current *govern.Document) ([]govern.Alternative, error)) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		d := *govern.InForce(events)
 		builds, err := choose(&d)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		added := entriesNotIn(builds, d.Allow)
+		var added []govern.Alternative
+		for _, build := range builds {
+			build = withSharedRequirements(build, events)
+			if !hasEntry(d.Allow, build) {
+				added = append(added, build)
+			}
+		}
 		if len(added) == 0 {
-			return nil, nil, AlreadySo(govern.Change, &p, events, "the policy already allows this")
+			return nil, alreadySo(govern.Change, &p, events, "the policy already allows this")
 		}
 		d.Allow = slices.Concat(d.Allow, added)
 		return s.draftChange(v, &p, events, &d)
@@ -99,41 +106,41 @@ func allowChosen(which string, choose func(current *govern.Document) ([]govern.A
 }
 
 // draftReplacement is like draftChange, for a document that the caller has written.
-func (s *Session) draftReplacement(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*govern.Statement, []string, error) {
+func (s *Session) draftReplacement(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*Draft, error) {
 	old := govern.InForce(events)
-	if SameDocument(old, d) {
-		return nil, nil, AlreadySo(govern.Change, p, events, "the document matches the current policy")
+	if access.SameDocument(old, d) {
+		return nil, alreadySo(govern.Change, p, events, "the document matches the current policy")
 	}
 	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if err := checkNewSigners(old, d); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	return s.draftChange(v, p, events, d)
 }
 
 // draftChange drafts the statement that replaces a policy's document with d. events is the policy's verified history.
-func (s *Session) draftChange(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*govern.Statement, []string, error) {
+func (s *Session) draftChange(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*Draft, error) {
 	if err := d.Check(); err != nil {
-		return nil, nil, &cli.UsageError{Err: err}
+		return nil, &cli.UsageError{Err: err}
 	}
 	if _, err := d.Follow(govern.InForce(events), nil); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	st, err := s.following(v, govern.Change, p)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	st.Document = d
-	return st, explainProposal(st, events, v.Now.Level), nil
+	return &Draft{Statement: st, Says: explainProposal(st, events, v.Now.Level)}, nil
 }
 
 // draftCreation drafts the statement that creates a policy from d.
-func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Statement, []string, error) {
+func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*Draft, error) {
 	if err := checkNewSigners(nil, d); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
 	if fresh {
@@ -141,7 +148,7 @@ func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Sta
 		// Weak builds are refused only with --new. Without that flag they only get warnings, because after a recovery it must
 		// remain possible to create a lost policy from its original document. No other document gives the same id.
 		if err := checkNewBuilds(nil, d.Allow); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
 	says := slices.Concat([]string{"a new policy"}, d.Describe(), DocumentRemarks(nil, d, v.Now.Level))
@@ -150,5 +157,5 @@ func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Sta
 			"if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys",
 			"a policy that never existed can be created with --new, and then needs no confirmation after a recovery that lost entries")
 	}
-	return st, says, nil
+	return &Draft{Statement: st, Says: says}, nil
 }

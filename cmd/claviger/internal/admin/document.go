@@ -1,10 +1,9 @@
 package admin
 
 import (
-	"cmp"
-	"encoding/json"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
@@ -66,22 +65,10 @@ func parseAs[T any, P interface {
 	return d, nil
 }
 
-// SameDocument reports whether two documents in normal form differ at most in the order of their builds, approvers and writers.
-func SameDocument(a, b *govern.Document) bool {
-	if a == nil || b == nil {
-		return a == b
+// ChangesControl reports whether a change of the document touches its approvers, its writers or frozen.
+func (p *Plan) ChangesControl() bool {
+	controlOf := func(d *govern.Document) *govern.Document {
+		return &govern.Document{Approvers: d.Approvers, Writers: d.Writers, Frozen: d.Frozen}
 	}
-	return sortedText(*a) == sortedText(*b)
-}
-
-func sortedText(d govern.Document) string {
-	d.Allow = slices.SortedFunc(slices.Values(d.Allow), func(a, b govern.Alternative) int { return cmp.Compare(jsonText(a), jsonText(b)) })
-	d.Approvers.Keys = slices.Sorted(slices.Values(d.Approvers.Keys))
-	d.Writers = slices.Sorted(slices.Values(d.Writers))
-	return jsonText(d)
-}
-
-func jsonText(v any) string {
-	text, _ := json.Marshal(v) // cannot fail for the parts of a statement
-	return string(text)
+	return !access.SameDocument(controlOf(p.InForce), controlOf(p.Document))
 }

@@ -1,13 +1,13 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
-
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
@@ -50,59 +50,11 @@ func parseEntry(text string) (govern.Alternative, error) {
 	if err != nil {
 		return entry, cli.Usagef("BUILD is not one entry of a policy: %w", err)
 	}
-	if !identifiesBuild(entry) {
+	if !buildmatch.IdentifiesBuild(entry) {
 		return entry, cli.Usagef("this entry does not identify one build: pass all of its lines. " +
 			"To change the entry of a signer or of a firmware, edit the document and submit it with 'claviger policy propose'")
 	}
 	return entry, nil
-}
-
-// identifiesBuild reports whether an entry measures a workload's code. Revoking by a signer or a firmware alone would also
-// remove the entries of other builds.
-func identifiesBuild(entry govern.Alternative) bool {
-	measuresEnclave := entry.SGX != nil && entry.SGX.Enclave != ""
-	measuresKernel := entry.SNP != nil && entry.SNP.Measurement != "" && entry.SNP.KernelHashes
-	return measuresEnclave || measuresKernel || buildmatch.ImageOf(entry) != ""
-}
-
-// RevokeArgument returns the BUILD with which 'claviger policy revoke' removes an entry. It returns false if there is none.
-func RevokeArgument(entry govern.Alternative) (string, bool) {
-	var node yaml.Node
-	if err := node.Encode(entry); err != nil {
-		return "", false
-	}
-	node.Style = yaml.FlowStyle
-	text, err := yaml.Marshal(&node)
-	return strings.TrimSpace(string(text)), err == nil && identifiesBuild(entry)
-}
-
-// isSameBuild reports whether one of two entries has all measurements of the other, as when only one of them pins RTMR0.
-func isSameBuild(a, b govern.Alternative) bool {
-	return buildmatch.Compare(a, buildmatch.OfEntry(b)).PinsAll || buildmatch.Compare(b, buildmatch.OfEntry(a)).PinsAll
-}
-
-func listsBuild(d *govern.Document, build govern.Alternative) bool {
-	return slices.ContainsFunc(d.Allow, func(entry govern.Alternative) bool { return isSameBuild(entry, build) })
-}
-
-// warnOfRevokedBuilds returns a warning for each revoked build that the proposed document allows again. A refused workload
-// suggests 'policy allow' even if it was revoked. The cluster keeps only recent statements, so older revocations go unnoticed.
-func warnOfRevokedBuilds(history []govern.Event, proposed *govern.Document) (says []string) {
-	current := govern.InForce(history)
-	seen := map[string]bool{}
-	for _, event := range history {
-		if event.Document == nil {
-			continue
-		}
-		for _, entry := range event.Document.Allow {
-			description := entry.String()
-			if !seen[description] && !listsBuild(current, entry) && listsBuild(proposed, entry) {
-				says = append(says, "WARNING: this allows a REVOKED build again, which then also obtains the rotated keys and new secrets: "+description)
-			}
-			seen[description] = true
-		}
-	}
-	return says
 }
 
 // ParseBuild parses the measurements of one build, and returns warnings about them. Messages refer to the argument by the
@@ -130,4 +82,37 @@ func ParseBuild(where, text string) (a govern.Alternative, warnings []string, er
 			where, MilanTrust))
 	}
 	return a, append(warnings, WeaknessesOf(where, a)...), nil
+}
+
+func hasEntry(list []govern.Alternative, entry govern.Alternative) bool {
+	return slices.ContainsFunc(list, func(other govern.Alternative) bool { return access.SameEntry(entry, other) })
+}
+
+// withSharedRequirements gives a build that names no firmware requirement the one that its peers in the policy share. If
+// all its peers have been revoked, the last document that had any counts.
+func withSharedRequirements(build govern.Alternative, history []govern.Event) govern.Alternative {
+	var peers access.Rights
+	for _, event := range slices.Backward(history) {
+		if len(peers) == 0 && event.Document != nil {
+			peers = access.Of(event.Document).Peers(build)
+		}
+	}
+	shared := build
+	for i, peer := range peers {
+		candidate := withRequirementsOf(peer.Entry, build)
+		if i > 0 && !access.SameEntry(candidate, shared) {
+			return build // the gate warns if it is weaker than all of them
+		}
+		shared = candidate
+	}
+	return shared
+}
+
+func withRequirementsOf(model, build govern.Alternative) govern.Alternative {
+	build.TCB = cmp.Or(build.TCB, model.TCB)
+	if build.SNP != nil && build.SNP.MinTCB == nil && slices.Equal(build.SNP.Processors, model.SNP.Processors) {
+		build.SNP = new(*build.SNP)
+		build.SNP.MinTCB = model.SNP.MinTCB
+	}
+	return build
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -12,24 +13,25 @@ import (
 
 // The codes of errors. Scripts depend on them, so they never change.
 const (
-	CodeInvalid           = "invalid"            // the request is malformed
-	CodeNoFiles           = "no_files"           // a folder has no policy files
-	CodeDuplicatePolicy   = "duplicate_policy"   // two files define one policy
-	CodeNotFound          = "not_found"          // there is no such policy
-	CodeExists            = "exists"             // a different policy has that name
-	CodeStale             = "stale"              // the policy or the epoch has changed, or the statement has expired
-	CodeNoSuchProposal    = "no_such_proposal"   // no statement with that hash is waiting
-	CodeNotListed         = "not_listed"         // no entry has the build that is to be revoked
-	CodeRevocationWaiting = "revocation_waiting" // see RevocationWaitingError
-	CodeJournalAhead      = "journal_ahead"      // a recovery has lost statements that the signer's journal has
-	CodeUnconfirmed       = "unconfirmed"        // the policy awaits its repair after a recovery
-	CodeOutdated          = "outdated"           // a file would undo a later change
-	CodeNotAuthorized     = "not_authorized"     // the cluster does not accept this key's signature
-	CodeRefused           = "refused"            // the statement breaks a rule of the policy or of the cluster
-	CodeOutcomeUnknown    = "outcome_unknown"    // a signature was sent, and no answer came
-	CodeUnavailable       = "unavailable"        // the cluster did not answer, and no signature was sent
-	CodeSigningFailed     = "signing_failed"     // the key could not sign
-	CodeFailed            = "failed"             // anything else
+	CodeInvalid              = "invalid"                     // the request is malformed
+	CodeNoFiles              = "no_files"                    // a folder has no policy files
+	CodeDuplicatePolicy      = "duplicate_policy"            // two files define one policy
+	CodeNotFound             = "not_found"                   // there is no such policy
+	CodeExists               = "exists"                      // a different policy has that name
+	CodeStale                = "stale"                       // the policy or the epoch has changed, or the statement has expired
+	CodeNoSuchProposal       = "no_such_proposal"            // no statement with that hash is waiting
+	CodeNotListed            = "not_listed"                  // no entry has the build that is to be revoked
+	CodeRevocationWaiting    = gate.CodeRevocationWaiting    // the statement could discard a waiting revocation
+	CodeRevocationUnfinished = gate.CodeRevocationUnfinished // a rotation, although a signed revocation is not in force
+	CodeJournalAhead         = gate.CodeJournalAhead         // a recovery has lost statements that the signer's journal has
+	CodeUnconfirmed          = gate.CodeUnconfirmed          // the policy awaits its repair after a recovery
+	CodeOutdated             = gate.CodeOutdated             // a file would undo a later change
+	CodeNotAuthorized        = "not_authorized"              // the cluster does not accept this key's signature
+	CodeRefused              = "refused"                     // the statement breaks a rule of the policy or of the cluster
+	CodeOutcomeUnknown       = "outcome_unknown"             // a signature was sent, and no answer came
+	CodeUnavailable          = "unavailable"                 // the cluster did not answer, and no signature was sent
+	CodeSigningFailed        = gate.CodeSigningFailed        // the key could not sign
+	CodeFailed               = "failed"                      // anything else
 )
 
 // Code returns the stable name of an error of this package.

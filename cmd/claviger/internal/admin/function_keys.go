@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -60,7 +61,7 @@ func (s *Session) checkFunctionKeys(ctx context.Context, p *Plan) error {
 		return nil
 	}
 	if len(s.keys) == 0 {
-		p.Warnings = append(p.Warnings, "moving a function key can give its project two different keys, because function hosts keep copies. "+
+		p.Warnings.Addf(gate.WarnKeysChange, "moving a function key can give its project two different keys, because function hosts keep copies. "+
 			"Sign this only if a function host was refused that key. With --key, the command checks that")
 		return nil
 	}

@@ -3,71 +3,19 @@ package admin
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// explainRetirement describes the effect of a statement that retires key versions on their holders. A holder is a store,
-// disk or program that needs a key version.
-func explainRetirement(st *govern.Statement) []string {
-	says := []string{fmt.Sprintf("PERMANENTLY retires key versions up to %d: data encrypted with them is lost", st.Counter)}
-	if st.LoseDataUnsafe {
-		says = append(says, "LOSES THE DATA of every store, disk and program that still needs these keys")
-	}
-	for _, holder := range strings.Fields(st.Gone) {
-		says = append(says, holder+" no longer exists: any data that it still has is LOST")
-		if holder == api.HolderBuild+":"+api.LostHolders {
-			says = append(says, "confirms that the inventory lists ALL workloads again, also for later versions")
-		}
-	}
-	return says
-}
-
-// explainMove describes a statement that records that holders have re-encrypted their data with another key version.
-func explainMove(st *govern.Statement) (says []string) {
-	for holder := range strings.FieldsSeq(st.Holders) {
-		line := fmt.Sprintf("%s has NO data under a version before %d", holder, st.Counter)
-		if holder == api.HolderBuild+":"+api.LostHolders {
-			line = "confirms that the inventory lists ALL workloads again, for all versions"
-		}
-		if strings.HasPrefix(holder, api.HolderProgram+":") {
-			line += fmt.Sprintf(", and gets the key of version %s from now on", versionText(st.Generation, st.Counter))
-		}
-		says = append(says, line)
-	}
-	if st.Repeats > 0 {
-		says = append(says, fmt.Sprintf("repeats a lost move of epoch %d, and skips holders that have moved since", st.Repeats))
-	}
-	return says
-}
-
-func explainHandover(h *govern.Handover) []string {
-	says := []string{fmt.Sprintf("the build %s %s offers keys, and knows them for ever", h.TEE, h.Code)}
-	for _, key := range h.Keys {
-		switch {
-		case h.Reject:
-			says = append(says, "REJECTS the key "+key.Name+": programs get another one")
-		case key.Replaces:
-			says = append(says, "all builds get its key "+key.Name+", which REPLACES the one that they have had")
-		default:
-			says = append(says, "all builds get its key "+key.Name)
-		}
-	}
-	return says
-}
-
-// effectsOnHolders asks the cluster how a statement would affect the holders of keys, if it retires or disables key versions or
-// changes a version's root. It returns nothing for other statements.
+// effectsOnHolders asks the cluster how a statement would affect the holders of keys, if it retires or disables key versions.
+// It returns nothing for other statements.
 func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement) (says []string, err error) {
-	if st.Kind == govern.RotateKeys && st.Generation > 0 {
-		return effectsOfRootChange(ctx, v, st)
-	}
 	if st.Kind != govern.RetireKeys && st.Kind != govern.DisableKeys {
 		return nil, nil
 	}
@@ -98,19 +46,16 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	return append(says, fmt.Sprintf("any other backup or disk copy that uses version %d or earlier also becomes unreadable", st.Counter)), nil
 }
 
-// effectsOfRootChange warns if a rotation gives an existing key version a different root.
-func effectsOfRootChange(ctx context.Context, v *connect.View, st *govern.Statement) ([]string, error) {
-	p, err := v.Client.Policy(ctx, st.Policy.String())
-	if err != nil {
-		return nil, err
+// warnOfRootChange warns if a rotation gives an existing key version a different root.
+func (p *Plan) warnOfRootChange() {
+	st := p.Parsed
+	if st.Kind != govern.RotateKeys || st.Generation == 0 || st.Counter > p.Current.Counter {
+		return
 	}
-	root := p.RootOf(st.Counter)
-	if st.Counter > p.Counter || root == st.Generation {
-		return nil, nil
+	if root := p.Current.RootOf(st.Counter); root != st.Generation {
+		const format = "version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders"
+		p.warn(gate.Warning{Code: gate.WarnKeysChange, Text: fmt.Sprintf(format, st.Counter, root, st.Name)})
 	}
-	warning := fmt.Sprintf("WARNING: version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders",
-		st.Counter, root, st.Name)
-	return []string{warning}, nil
 }
 
 // WantedText says which version a refused workload needs, and why it did not get it.
@@ -118,7 +63,7 @@ func WantedText(w *api.Wanted) string {
 	if candidates, ambiguous := workloadkeys.ReportedCandidates(w); ambiguous {
 		return "a recovery may have lost its version, which could be " + candidates.Text()
 	}
-	text := "it needs version " + versionText(w.Generation, w.Counter)
+	text := "it needs version " + gate.VersionText(w.Generation, w.Counter)
 	if !w.Root.IsZero() {
 		text += fmt.Sprintf(" of root %.16s", w.Root)
 	}
@@ -161,9 +106,5 @@ func HolderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	}
-	return fmt.Sprintf("needed by %s, version %s", name, versionText(h.Generation, h.Counter))
-}
-
-func versionText(generation, counter uint64) string {
-	return workloadkeys.VersionText(api.Version{Generation: generation, Counter: counter})
+	return fmt.Sprintf("needed by %s, version %s", name, gate.VersionText(h.Generation, h.Counter))
 }

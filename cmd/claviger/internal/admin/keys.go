@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -23,34 +24,36 @@ type keyStep struct {
 	events     []govern.Event
 	newestRoot uint64   // the cluster's newest root generation
 	remarks    []string // shown to the signer after the explanation of the statement
+	warnings   gate.Warnings
 }
 
 // changeKeys drafts a statement about a policy's keys. fill sets the fields that are specific to its kind.
 func changeKeys(which string, kind govern.Kind, fill func(*keyStep) error) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		st := &keyStep{ctx: ctx, session: s, view: v, policy: &p, events: events, newestRoot: v.Now.Generation}
 		st.Statement, err = s.following(v, kind, &p)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		st.Name = p.Name
 		if st.NeedsDisabling() && v.Now.Level < state.LevelDisabling {
-			return nil, nil, errorf(CodeRefused, "this needs feature level %d, but the cluster is at %d: update all of its nodes first",
+			return nil, errorf(CodeRefused, "this needs feature level %d, but the cluster is at %d: update all of its nodes first",
 				state.LevelDisabling, v.Now.Level)
 		}
 		if err := fill(st); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		return st.Statement, append(ExplainStep(st.Statement, govern.InForce(events)), st.remarks...), nil
+		says := append(gate.ExplainStep(st.Statement, govern.InForce(events)), st.remarks...)
+		return &Draft{Statement: st.Statement, Says: says, Warnings: st.warnings}, nil
 	}
 }
 
 func (st *keyStep) alreadySo(format string, args ...any) error {
-	return AlreadySo(st.Kind, st.policy, st.events, fmt.Sprintf(format, args...))
+	return alreadySo(st.Kind, st.policy, st.events, fmt.Sprintf(format, args...))
 }
 
 // Disable disables the key versions up to counter. The plan names those of the holders that this stops.

@@ -2,16 +2,16 @@ package admin
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
-	"github.com/claviger/claviger/kds/state"
 )
 
 // Life describes a policy with its history and its pending statements. It is the output of 'claviger policy show'.
@@ -35,13 +35,6 @@ type Life struct {
 func UnconfirmedCaution(name string) string {
 	return "a recovery may have lost changes of " + name + ", including revocations; " +
 		"its approvers must confirm it with 'claviger repair'"
-}
-
-func isUnconfirmed(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
-	if v.Now.Level < state.LevelRegisters { // such a cluster has no confirmations
-		return false, nil
-	}
-	return awaitsConfirmation(ctx, v, policy)
 }
 
 // ListedPolicy is a line in the list of a team's policies.
@@ -69,7 +62,7 @@ func (l *Lister) List(ctx context.Context, r *Reader, team string) ([]ListedPoli
 			if epoch, _ := l.confirmedIn.Load(line.ID); epoch == v.Now.Epoch {
 				continue
 			}
-			list[i].Unconfirmed, err = isUnconfirmed(ctx, v, line.ID)
+			list[i].Unconfirmed, err = gate.AwaitsConfirmation(ctx, v, line.ID)
 			if err != nil {
 				return connect.Unreached(err)
 			}
@@ -104,13 +97,13 @@ type statementSummary struct {
 // IsAnsweredBy reports whether a key has signed or rejected the statement.
 func (s *statementSummary) IsAnsweredBy(key govern.Key) bool {
 	return slices.ContainsFunc(slices.Concat(s.Signed, s.Rejected), func(name string) bool {
-		return name == key.Fingerprint() || strings.HasSuffix(name, "("+key.Fingerprint()+")") // see keyNames
+		return name == key.Fingerprint() || strings.HasSuffix(name, "("+key.Fingerprint()+")") // see gate.KeyNames
 	})
 }
 
 // LifeOf describes a policy. events is its verified history.
 func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern.Event) (*Life, error) {
-	unconfirmed, err := isUnconfirmed(ctx, v, p.ID)
+	unconfirmed, err := gate.AwaitsConfirmation(ctx, v, p.ID)
 	if err != nil {
 		return nil, connect.Unreached(err)
 	}
@@ -138,8 +131,8 @@ func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern
 			Time:      new(p.Steps[i].Time),
 			Kind:      string(e.Kind),
 			Statement: e.Hash.String(),
-			Says:      ExplainStep(e.Statement, old),
-			Signed:    keyNames(e.By, old, current),
+			Says:      gate.ExplainStep(e.Statement, old),
+			Signed:    gate.KeyNames(e.By, old, current),
 		})
 		if e.Document != nil {
 			old = e.Document
@@ -147,7 +140,7 @@ func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern
 	}
 
 	for _, o := range p.Open {
-		open, err := summarizePending(v, o, events)
+		open, err := summarizePending(v, p, o, events)
 		if err != nil {
 			return nil, err
 		}
@@ -157,55 +150,38 @@ func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern
 }
 
 // summarizePending describes a pending statement, and verifies its signatures.
-func summarizePending(v *connect.View, open api.PolicyProposal, history []govern.Event) (statementSummary, error) {
+func summarizePending(v *connect.View, p *api.Policy, open api.PolicyProposal, history []govern.Event) (statementSummary, error) {
 	text := []byte(open.Statement)
 	current := govern.InForce(history)
 	st, err := govern.Parse(text)
 	if err != nil {
 		return statementSummary{}, err
 	}
+	returns, err := gate.Returns(p, st)
+	if err != nil {
+		return statementSummary{}, err
+	}
 	summary := statementSummary{
 		Kind:      string(st.Kind),
 		Statement: govern.Hash(text).String(),
-		Says:      explainProposal(st, history, v.Now.Level),
+		Says:      append(explainProposal(st, history, v.Now.Level), returns.Lines()...),
 		Signed:    []string{},
 		Expires:   st.Expires,
 		Backup:    st.AcceptsMany(),
 		Expired:   st.Expired(v.Target.Now()),
-		Revokes:   st.Kind == govern.Change && lacksRemoval(current, st.Document, current),
+		Revokes:   st.Kind == govern.Change && access.Of(current).Beyond(access.Of(st.Document)).Has(access.Holders...),
 	}
 	for _, raw := range open.Signatures {
 		key, err := govern.Verify(text, raw)
 		if err != nil {
 			return statementSummary{}, err
 		}
-		summary.Signed = append(summary.Signed, keyNames([]govern.Key{key}, current)...)
+		summary.Signed = append(summary.Signed, gate.KeyNames([]govern.Key{key}, current)...)
 	}
 	for _, wire := range open.Rejected {
 		if key, err := govern.ParseWire(wire); err == nil {
-			summary.Rejected = append(summary.Rejected, keyNames([]govern.Key{key}, current)...)
+			summary.Rejected = append(summary.Rejected, gate.KeyNames([]govern.Key{key}, current)...)
 		}
 	}
 	return summary, nil
-}
-
-// keyNames returns the fingerprint of each key, with the key's comment from the first document that has one. A document may be
-// nil.
-func keyNames(keys []govern.Key, documents ...*govern.Document) []string {
-	out := make([]string, len(keys))
-	for i, k := range keys {
-		out[i] = k.Fingerprint()
-		for _, d := range documents {
-			if d == nil {
-				continue
-			}
-			if text, ok := d.Approvers.Find(k.Wire); ok {
-				if named, err := govern.ParseKey(text); err == nil && named.Comment != "" {
-					out[i] = fmt.Sprintf("%s (%s)", named.Comment, k.Fingerprint())
-					break
-				}
-			}
-		}
-	}
-	return out
 }

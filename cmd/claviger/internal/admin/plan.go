@@ -9,14 +9,23 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Change drafts a statement from the cluster's present state, and describes it. If there is nothing to change, it returns the
-// result of AlreadySo as its error.
-type Change func(context.Context, *Session, *connect.View) (st *govern.Statement, says []string, err error)
+// Change drafts a statement from the cluster's present state. If there is nothing to change, it returns the result of
+// alreadySo as its error.
+type Change func(context.Context, *Session, *connect.View) (*Draft, error)
+
+// Draft is a statement that has not been checked yet.
+type Draft struct {
+	Statement *govern.Statement
+	Says      []string
+	Warnings  gate.Warnings // Plan adds them to Says too
+}
 
 // State says how far a plan has come.
 type State string
@@ -42,8 +51,8 @@ type Plan struct {
 	Says            []string            `json:"says"`
 	Loses           []api.PolicyWitness `json:"loses"`                      // among the workloads that the nodes have seen since they started
 	LosesIncomplete bool                `json:"loses_incomplete,omitempty"` // Says has the reason
-	Ends            []Ending            `json:"ends"`                       // the proposals that end, at the latest when this statement is applied
-	Warnings        []string            `json:"warnings"`
+	Ends            []gate.Ending       `json:"ends"`                       // the proposals that end, at the latest when this statement is applied
+	Warnings        gate.Warnings       `json:"warnings"`
 
 	Signed      []string `json:"signed,omitempty"`      // fingerprints of the keys that have just signed
 	Missing     uint64   `json:"missing,omitempty"`     // the number of signatures that a waiting statement needs
@@ -55,7 +64,14 @@ type Plan struct {
 	InForce   *govern.Document  `json:"-"` // the document of Current
 	Reference string            `json:"-"` // how a command names the policy: by its id if another policy has its name
 
-	epoch uint64 // in which it was planned
+	// GivesUp is a removal that has ended without its threshold, and that the signer no longer wants. The cluster has
+	// forgotten it, so Approve only writes to the journals.
+	GivesUp api.ID `json:"-"`
+
+	epoch    uint64 // in which it was planned
+	source   gate.Source
+	lasting  gate.Warnings // those that depend neither on the signers nor on the time of signing
+	reverted []api.ID      // see gate.Gate.GrantsFromOwnFiles
 }
 
 // IsDone reports whether nothing is left to sign.
@@ -69,8 +85,9 @@ func newPlan(name string, kind govern.Kind, says []string) *Plan {
 		State:     Planned,
 		Says:      append([]string{}, says...),
 		Loses:     []api.PolicyWitness{},
-		Ends:      []Ending{},
-		Warnings:  []string{},
+		Ends:      []gate.Ending{},
+		Warnings:  gate.Warnings{},
+		source:    gate.FromPerson,
 	}
 }
 
@@ -105,38 +122,34 @@ func (p *Plan) setStatement(st *govern.Statement) error {
 	return nil
 }
 
-// alreadySo carries the plan of a change that needs no statement.
-type alreadySo struct{ plan *Plan }
+// unchanged carries the plan of a change that needs no statement.
+type unchanged struct{ plan *Plan }
 
-func (e alreadySo) Error() string { return strings.Join(e.plan.Says, "; ") }
+func (e unchanged) Error() string { return strings.Join(e.plan.Says, "; ") }
 
-// AlreadySo is what a Change returns if the policy already is as requested. Session.Plan turns it into a success.
-func AlreadySo(kind govern.Kind, policy *api.Policy, history []govern.Event, says ...string) error {
+// alreadySo is what a Change returns if the policy already is as requested. Session.Plan turns it into a success.
+func alreadySo(kind govern.Kind, policy *api.Policy, history []govern.Event, says ...string) unchanged {
 	p := newPlan(policy.Name, kind, says)
 	p.State = Unchanged
 	p.Policy = policy.ID.String()
 	p.Current = policy
 	p.InForce = govern.InForce(history)
-	return alreadySo{p}
+	return unchanged{p}
 }
 
 // Plan drafts a change, checks it and finds its effects. It changes nothing, and signs at most a read request.
 func (s *Session) Plan(ctx context.Context, change Change) (*Plan, error) {
+	return s.planFrom(ctx, gate.FromPerson, change)
+}
+
+func (s *Session) planFrom(ctx context.Context, source gate.Source, change Change) (*Plan, error) {
 	var p *Plan
-	err := s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
-		st, says, err := change(ctx, s, v)
-		if same, ok := errors.AsType[alreadySo](err); ok {
-			p = same.plan
-			s.warnOfComingChanges(v, p)
-			return nil
-		}
-		if err != nil {
-			return connect.Unreached(err)
-		}
-		p, err = PlanOf(st, says)
+	err := s.reader.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		p, err = s.draftPlan(ctx, v, change)
 		if err != nil {
 			return err
 		}
+		p.source = source
 		return s.assess(ctx, v, p)
 	})
 	if err != nil {
@@ -157,21 +170,77 @@ func (s *Session) Plan(ctx context.Context, change Change) (*Plan, error) {
 	return p, nil
 }
 
+func (s *Session) draftPlan(ctx context.Context, v *connect.View, change Change) (*Plan, error) {
+	draft, err := change(ctx, s, v)
+	if same, ok := errors.AsType[unchanged](err); ok {
+		return same.plan, nil
+	}
+	if err != nil {
+		return nil, connect.Unreached(err)
+	}
+	p, err := PlanOf(draft.Statement, draft.Says)
+	if err != nil {
+		return nil, err
+	}
+	p.warn(draft.Warnings...)
+	return p, nil
+}
+
+// warn adds warnings about the statement itself. They are part of its description too.
+func (p *Plan) warn(warnings ...gate.Warning) {
+	for _, text := range gate.Warnings(warnings).TextsBeyond(p.Says) {
+		p.Says = append(slices.Clip(p.Says), "WARNING: "+text)
+	}
+	p.lasting.Add(warnings...)
+	p.Warnings.Add(warnings...)
+}
+
 // Describe returns only the description of a change, for a caller who does not mean to sign it.
 func (s *Session) Describe(ctx context.Context, change Change) (says []string, err error) {
-	err = s.reader.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		_, says, err = change(ctx, s, v)
-		return connect.Unreached(err)
+	err = s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
+		p, err := s.draftPlan(ctx, v, change)
+		if err != nil {
+			return err
+		}
+		err = s.assess(ctx, v, p)
+		says = p.Says
+		return err
 	})
-	if same, ok := errors.AsType[alreadySo](err); ok {
-		return same.plan.Says, nil
-	}
 	return says, err
 }
 
-// assess checks a new plan against the waiting proposals, the journals, and the holders of the policy's keys.
+// passGate checks a plan against p.Current and the journals, and records the findings in it.
+func (s *Session) passGate(ctx context.Context, v *connect.View, p *Plan, preview bool, signers ...govern.Key) (gate.Clearance, error) {
+	g, err := s.openGate(ctx, v, p.Current, signers...)
+	if err != nil {
+		return gate.Clearance{}, err
+	}
+	verdict := g.Check(gate.Request{Statement: p.Parsed, Source: p.source, Preview: preview})
+	p.Ends = append([]gate.Ending{}, verdict.Ends...)
+	p.Warnings = append(gate.Warnings{}, p.lasting...)
+	p.warn(verdict.Warnings.Only(gate.WarnBringsBack, gate.WarnWeakens, gate.WarnStillAllowed,
+		gate.WarnEarlierDocument, gate.WarnHistoryIncomplete)...)
+	p.Warnings.Add(verdict.Warnings...)
+	if p.State == Unchanged {
+		p.reverted = g.GrantsFromOwnFiles()
+	}
+	return verdict.Clearance()
+}
+
+// assess checks a new plan at the gate, and against the holders of the policy's keys.
 func (s *Session) assess(ctx context.Context, v *connect.View, p *Plan) error {
+	const preview = true
 	p.epoch = v.Now.Epoch
+	if !p.GivesUp.IsZero() {
+		return nil
+	}
+	if p.State == Unchanged {
+		if p.Current.Epoch != p.epoch {
+			return errorf(CodeStale, "the cluster was recovered while this command ran. Run it again")
+		}
+		_, err := s.passGate(ctx, v, p, preview)
+		return err
+	}
 	if err := p.refresh(ctx, v); err != nil || p.IsDone() {
 		return err
 	}
@@ -181,10 +250,11 @@ func (s *Session) assess(ctx context.Context, v *connect.View, p *Plan) error {
 	if err := s.joinEqualProposal(v, p); err != nil {
 		return err
 	}
-	if err := s.checkJournal(v, p); err != nil {
-		return err
+	if p.Document != nil {
+		p.warn(documentWarnings(p.InForce, p.Document)...)
 	}
-	if err := p.checkWaiting(ctx, v, nil); err != nil {
+	p.warnOfRootChange()
+	if _, err := s.passGate(ctx, v, p, preview); err != nil {
 		return err
 	}
 	effects, err := effectsOnHolders(ctx, v, p.Parsed)
@@ -268,11 +338,11 @@ func (s *Session) joinEqualProposal(v *connect.View, p *Plan) error {
 			continue
 		}
 		// A proposer can withdraw a proposal with all its signatures. A stolen key must not get that power over its own removal.
-		signers, err := signersOf([]byte(open.Statement), open.Signatures)
+		signers, err := gate.SignersOf([]byte(open.Statement), open.Signatures)
 		if err != nil {
 			return err
 		}
-		staysApprover := func(key govern.Key) bool { return isApprover(cmp.Or(st.Document, p.InForce), key) }
+		staysApprover := func(key govern.Key) bool { return gate.IsApprover(cmp.Or(st.Document, p.InForce), key) }
 		if !slices.ContainsFunc(signers, staysApprover) {
 			continue
 		}
@@ -284,23 +354,10 @@ func (s *Session) joinEqualProposal(v *connect.View, p *Plan) error {
 }
 
 func hasSameEffect(a, b govern.Statement) bool {
-	if !SameDocument(a.Document, b.Document) {
+	if !access.SameDocument(a.Document, b.Document) {
 		return false
 	}
 	a.Document = b.Document
 	a.Expires = b.Expires
 	return reflect.DeepEqual(a, b)
-}
-
-// warnOfComingChanges says why a policy that already is as requested may not stay so.
-func (s *Session) warnOfComingChanges(v *connect.View, p *Plan) {
-	if s.journalIsAhead(v, p.Current) {
-		p.Warnings = append(p.Warnings, journalAheadError(p.Name).Error())
-	}
-	for _, open := range p.Current.Open {
-		text := []byte(open.Statement)
-		if st, err := govern.Parse(text); err == nil && !st.Expired(v.Target.Now()) {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("proposal %s is still waiting; see 'claviger policy show %s'", govern.Hash(text), p.Name))
-		}
-	}
 }

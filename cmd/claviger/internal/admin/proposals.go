@@ -1,9 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -11,50 +14,84 @@ import (
 
 // Approval selects a statement that is waiting or has been applied. If hash is empty, exactly one must be waiting.
 func Approval(which, hash string) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		if at := indexOfEvent(events, hash); at >= 0 {
-			return events[at].Statement, ExplainStep(events[at].Statement, govern.InForce(events[:at])), nil
+			st := events[at].Statement
+			return &Draft{Statement: st, Says: gate.ExplainStep(st, govern.InForce(events[:at]))}, nil
 		}
 		proposal, err := findProposal(&p, events, v.Now.Level, hash)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		if proposal.Document != nil {
 			if err := checkNewSigners(proposal.old, proposal.Document); err != nil {
-				return nil, nil, err
+				return nil, err
 			}
 		}
-		return proposal.Statement, proposal.says, nil
+		return &Draft{Statement: proposal.Statement, Says: proposal.says}, nil
 	}
 }
 
 // Rejection rejects or withdraws a waiting statement. If hash is empty, exactly one must be waiting.
 func Rejection(which, hash string) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		proposal, err := findProposal(&p, events, v.Now.Level, hash)
-		hasEnded := Code(err) == CodeNoSuchProposal && indexOfEvent(events, hash) < 0
-		if hasEnded && s.hasRejected(v, p.ID, hash) {
-			return nil, nil, AlreadySo(govern.Reject, &p, events, "you have rejected this statement, and it is no longer waiting")
+		if err == nil && proposal.Expired(v.Target.Now()) {
+			hash = govern.Hash(proposal.text).String()
+			err = errorf(CodeNoSuchProposal, "the proposal expired on %s, so it needs no rejection", proposal.Expires)
+		}
+		if Code(err) == CodeNoSuchProposal && indexOfEvent(events, hash) < 0 {
+			return nil, cmp.Or(s.rejectEnded(ctx, v, &p, events, hash), err)
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		st, err := s.following(v, govern.Reject, &p)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		st.Name = p.Name
 		st.Proposal = govern.Hash(proposal.text)
-		return st, append([]string{"rejects statement " + st.Proposal.String() + ", which"}, proposal.says...), nil
+		says := []string{"rejects statement " + st.Proposal.String() + ", which"}
+		for _, line := range gate.ExplainStep(proposal.Statement, proposal.old) {
+			says = append(says, "  "+line)
+		}
+		return &Draft{Statement: st, Says: says}, nil
 	}
+}
+
+// rejectEnded returns the result of alreadySo for a statement that is no longer waiting, or nil if the journals have no
+// reason to reject it.
+func (s *Session) rejectEnded(ctx context.Context, v *connect.View, p *api.Policy, events []govern.Event, hash string) error {
+	g, err := s.openGate(ctx, v, p)
+	if err != nil {
+		return err
+	}
+	var id api.ID
+	if id.UnmarshalText([]byte(hash)) == nil && g.HasUnfinished(id) {
+		result := alreadySo(govern.Reject, p, events, "gives up the removal "+hash+", which is neither in force nor waiting")
+		result.plan.GivesUp = id
+		return result
+	}
+	if s.hasRejected(v, p.ID, hash) {
+		return alreadySo(govern.Reject, p, events, "you have rejected this statement, and it is no longer waiting")
+	}
+	return nil
+}
+
+// RejectedStillWaits reports whether the proposal that an applied rejection names can still reach its threshold.
+func (p *Plan) RejectedStillWaits() bool {
+	return slices.ContainsFunc(p.Current.Open, func(open api.PolicyProposal) bool {
+		return govern.Hash([]byte(open.Statement)) == p.Parsed.Proposal
+	})
 }
 
 // pendingProposal is a statement that awaits approvals, with the description that its approvers see.

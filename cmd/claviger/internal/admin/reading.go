@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -59,7 +60,7 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 	if cached := r.signed[statement]; cached != nil {
 		return statement, cached, nil
 	}
-	signature, err = Sign(ctx, r.Streams, r.Key, text)
+	signature, err = gate.SignRead(ctx, r.Streams, r.Key, text)
 	if err != nil {
 		return "", nil, err
 	}

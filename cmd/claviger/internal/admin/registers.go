@@ -6,6 +6,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
@@ -23,50 +24,54 @@ type Confirmation struct {
 
 // Confirm declares that rollback registers hold the latest state.
 func Confirm(which string, c Confirmation) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		constraint := "POLICY:" + p.ID.String()
 		register, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: constraint, Name: c.Register})
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		if register.Confirmed && c.Accept.IsZero() && !c.EvenIfConfirmed {
-			return nil, nil, AlreadySo(govern.ConfirmRegisters, &p, events, "no confirmation is needed")
+			return nil, alreadySo(govern.ConfirmRegisters, &p, events, "no confirmation is needed")
 		}
 
 		st, err := s.draftConfirmation(v, &p, c.Accept)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		st.Register = c.Register
 		if !c.Accept.IsZero() {
 			st.Version = register.Version
 		}
-		says := ExplainStep(st, nil)
+		says := gate.ExplainStep(st, nil)
 		if c.Register != "" {
-			return st, says, nil
+			return &Draft{Statement: st, Says: says}, nil
 		}
 		unopened, err := cluster.FindUnopened(ctx, v, constraint)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		return st, append(says, unopened.Warning()...), nil
+		draft := &Draft{Statement: st, Says: append(says, unopened.Warning()...)}
+		if unopened.Stores > 0 {
+			draft.Warnings.Addf(gate.WarnStoresUnopened, "%s", unopened.Warning()[0])
+		}
+		return draft, nil
 	}
 }
 
 // AcceptBackup sets the rollback registers of all stores in a backup to the backup's states. If such a statement is already
 // waiting, later approvers sign that one. The name of the backup's file is only for messages.
 func AcceptBackup(which, file string, m *backup.Manifest) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, err := v.Client.Policy(ctx, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		if m.Constraint != "POLICY:"+p.ID.String() {
-			return nil, nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
+			return nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
 		}
 
 		var waiting []*govern.Statement
@@ -79,14 +84,17 @@ func AcceptBackup(which, file string, m *backup.Manifest) Change {
 		}
 		acceptance, err := cluster.AcceptAll(ctx, v, m, waitingHashes...)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		s.backupStates[acceptance.Hash] = acceptance.States
 		if at := slices.Index(waitingHashes, acceptance.Hash); at >= 0 {
-			return waiting[at], acceptance.Says, nil
+			return &Draft{Statement: waiting[at], Says: acceptance.Says}, nil
 		}
 		st, err := s.draftConfirmation(v, &p, acceptance.Hash)
-		return st, acceptance.Says, err
+		if err != nil {
+			return nil, err
+		}
+		return &Draft{Statement: st, Says: acceptance.Says}, nil
 	}
 }
 

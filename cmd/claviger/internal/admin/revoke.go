@@ -1,14 +1,17 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -16,49 +19,58 @@ import (
 // Revoke removes every entry that has a build's measurements. It also makes the removals of the waiting proposals whose hashes
 // are in include.
 func Revoke(which string, build govern.Alternative, include ...string) Change {
-	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		old := govern.InForce(events)
 		kept, cautions := withoutBuild(old.Allow, build)
 		isListed := len(kept) < len(old.Allow)
 		if !isListed && !isRevoked(events, build) {
 			// The empty element makes Join end the last caution with a newline.
-			return nil, nil, errorf(CodeNotListed, "no entry of %s has all these measurements, so nothing was revoked.\n%s"+
+			return nil, errorf(CodeNotListed, "no entry of %s has all these measurements, so nothing was revoked.\n%s"+
 				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
-				old.Policy, strings.Join(append(cautions, ""), "\n"), which)
+				old.Policy, strings.Join(append(cautions.Lines(), ""), "\n"), which)
 		}
 
 		d := *old
 		var remarks []string
+		var warnings gate.Warnings
 		var notWaiting error
 		for _, hash := range include {
 			proposal, err := findProposal(&p, events, v.Now.Level, hash)
 			if !isListed && Code(err) == CodeNoSuchProposal { // a repeated command names proposals that its first run has ended
-				remarks = append(remarks, fmt.Sprintf("WARNING: no proposal %.80s is waiting, so it was NOT included; check the hash and the policy", hash))
+				warnings.Addf(gate.WarnNotIncluded, "no proposal %.80s is waiting, so it was NOT included; check the hash and the policy", hash)
 				notWaiting = fmt.Errorf("--include %.80s: %w", hash, err)
 				continue
 			}
 			if err != nil {
-				return nil, nil, fmt.Errorf("--include %.80s: %w", hash, err)
+				return nil, fmt.Errorf("--include %.80s: %w", hash, err)
 			}
 			remark, err := includeRemovals(&d, proposal)
 			if err != nil {
-				return nil, nil, cli.Usagef("--include %s: %w", hash, err)
+				return nil, cli.Usagef("--include %s: %w", hash, err)
 			}
 			remarks = append(remarks, remark)
 		}
 		d.Allow, cautions = withoutBuild(d.Allow, build)
-		if SameDocument(old, &d) {
-			return nil, nil, AlreadySo(govern.Change, &p, events, slices.Concat([]string{"the build has already been revoked"}, remarks, cautions)...)
+		warnings.Add(cautions...)
+		if access.SameDocument(old, &d) {
+			same := alreadySo(govern.Change, &p, events, append([]string{"the build has already been revoked"}, remarks...)...)
+			same.plan.warn(warnings...)
+			return nil, same
 		}
 		if notWaiting != nil { // the change would end the proposal that a mistyped hash was meant to name
-			return nil, nil, notWaiting
+			return nil, notWaiting
 		}
-		st, says, err := s.draftChange(v, &p, events, &d)
-		return st, slices.Concat(says, remarks, cautions), err
+		draft, err := s.draftChange(v, &p, events, &d)
+		if err != nil {
+			return nil, err
+		}
+		draft.Says = append(draft.Says, remarks...)
+		draft.Warnings = warnings
+		return draft, nil
 	}
 }
 
@@ -77,10 +89,11 @@ func isRevoked(history []govern.Event, build govern.Alternative) bool {
 // includeRemovals makes the removals of a waiting proposal in d, and returns a remark for the signer. It copies nothing else,
 // so that a revocation never grants anything.
 func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark string, err error) {
-	if proposal.Kind != govern.Change || !lacksRemoval(proposal.old, proposal.Document, proposal.old) {
+	removed := access.Of(proposal.old).Beyond(access.Of(cmp.Or(proposal.Document, proposal.old)))
+	if !removed.Has(access.Holders...) {
 		return "", errors.New("that proposal removes no build, approver or writer")
 	}
-	removalsOf(proposal.old, proposal.Document).applyTo(d)
+	*d = *access.Without(d, removed)
 	if uint64(len(d.Approvers.Keys)) < d.Approvers.Threshold {
 		return "", errors.New("its removals alone leave fewer approvers than the threshold. " +
 			"Have it approved first, or make both changes in one document with 'claviger policy propose'")
@@ -89,7 +102,7 @@ func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark stri
 }
 
 // withoutBuild returns the entries that do not match a build, and a caution for each of them that may still allow it.
-func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept []govern.Alternative, cautions []string) {
+func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept []govern.Alternative, cautions gate.Warnings) {
 	for _, entry := range entries {
 		result := buildmatch.Compare(entry, buildmatch.OfEntry(build))
 		if result.PinsAll {
@@ -97,9 +110,9 @@ func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept 
 		}
 		kept = append(kept, entry)
 		if result.Verdict != buildmatch.Contradicts {
-			cautions = append(cautions, "WARNING: this remaining entry may still allow the build: "+entry.String())
+			cautions.Addf(gate.WarnStillAllowed, "this remaining entry may still allow the build: %s", &entry)
 		} else if buildmatch.SameImage(entry, build) {
-			cautions = append(cautions, "WARNING: this remaining entry may allow the same image on other firmware or machines: "+entry.String())
+			cautions.Addf(gate.WarnStillAllowed, "this remaining entry may allow the same image on other firmware or machines: %s", &entry)
 		}
 	}
 	return kept, cautions

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/state"
@@ -31,12 +32,12 @@ func Rotate(which string, r Rotation) Change {
 		}
 		st.remarks = append(st.remarks, fmt.Sprintf("programs of 'claviger run' keep their version; "+
 			"only after a program has re-encrypted its data (see docs/how-to/rotation.md), give it --key NAME=FILE,version=%d,record=PATH", st.Counter))
-		loss, err := OpenLoss(st.ctx, st.view, st.policy.ID)
+		loss, err := gate.OpenLoss(st.ctx, st.view, st.policy.ID)
 		if err != nil {
 			return err
 		}
 		if loss.To > 0 { // a loss awaits repair
-			st.remarks = append(st.remarks, "WARNING: the repair after a recovery has not ended with --all-started. "+
+			st.warnings.Addf(gate.WarnRepairUnfinished, "the repair after a recovery has not ended with --all-started. "+
 				"Until then, this rotation makes the cluster refuse new key names without version=, and new function projects without data")
 		}
 		return st.chooseRoot(loss)
@@ -50,10 +51,14 @@ func (st *keyStep) chooseRoot(loss api.Loss) error {
 	if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
 		return nil
 	}
+	g, err := st.session.openGate(st.ctx, st.view, st.policy)
+	if err != nil {
+		return err
+	}
 	root := st.policy.RootOf(st.Counter)
 	var lostRoot uint64
 	if st.view.Now.Level >= state.LevelDisabling {
-		lostRoot = st.session.lostRoot(st.view, st.policy)
+		lostRoot = g.LostRoot(st.policy.Counter + 1)
 		root = cmp.Or(lostRoot, root)
 		st.Generation = root
 	}
@@ -61,7 +66,7 @@ func (st *keyStep) chooseRoot(loss api.Loss) error {
 		st.remarks = append(st.remarks, "it repeats the lost rotation in your journal, and gives the same keys again")
 		return nil
 	}
-	if err := st.checkRootIsKnown(loss); err != nil {
+	if err := st.checkRootIsKnown(g, loss); err != nil {
 		return err
 	}
 	if root < st.newestRoot {
@@ -73,18 +78,14 @@ func (st *keyStep) chooseRoot(loss api.Loss) error {
 
 // checkRootIsKnown returns an error if the root of a possibly lost rotation would have to be guessed. If a recovery has
 // discarded an epoch, the cluster defaults to that epoch's root, although a lost rotation may have used an earlier one.
-func (st *keyStep) checkRootIsKnown(loss api.Loss) error {
+func (st *keyStep) checkRootIsKnown(g *gate.Gate, loss api.Loss) error {
 	if loss.From == loss.To {
 		return nil // there is no loss, or only one root is possible
 	}
-	if st.session.journalIsAhead(st.view, st.policy) {
+	if g.JournalIsAhead() {
 		return nil // Session.Plan will refuse for that reason, with a more helpful message
 	}
-	registers, err := st.view.Client.CountRegisters(st.ctx, api.RegisterCountRequest{Constraint: "POLICY:" + st.policy.ID.String()})
-	if err != nil {
-		return err
-	}
-	if registers.Confirmed {
+	if !g.Unconfirmed {
 		return nil
 	}
 	return errorf(CodeUnconfirmed,

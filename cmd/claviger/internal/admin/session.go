@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -22,11 +21,6 @@ type Session struct {
 	keys    []string
 
 	backupStates map[api.ID][]byte // by their hash; sent with the statement that accepts them: see api.EncodeStates
-
-	// The journals are read once, so that the time for many policies grows linearly.
-	entries     []journal.Entry
-	entriesRead bool
-	saved       journal.Saved
 }
 
 // NewSession returns a session that signs with the given SSH key files. Without keys, it can only plan.
@@ -35,7 +29,6 @@ func NewSession(s *cli.Streams, cluster connect.Flags, keys ...string) *Session 
 		streams: s,
 		reader:  &Reader{Streams: s, Cluster: cluster, Key: cmp.Or(keys...)},
 		keys:    keys,
-		saved:   journal.Saved{},
 
 		backupStates: map[api.ID][]byte{},
 	}

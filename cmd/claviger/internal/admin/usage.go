@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/internal/refusal"
@@ -69,15 +70,7 @@ const KeyRulesCaution = "a workload that stays allowed may still lose a key or a
 // narrowsKeyRules reports whether d may refuse a key name, a purpose or a certificate that old allows. A document without key
 // rules allows all keys.
 func narrowsKeyRules(old, d *govern.Document) bool {
-	isDroppedName := func(name string) bool { return !slices.Contains(d.Certificates.Names(), name) }
-	endsCertificates := old.Certificates != nil && d.Certificates == nil
-	if endsCertificates || slices.ContainsFunc(old.Certificates.Names(), isDroppedName) {
-		return true
-	}
-	isDropped := func(rule govern.KeyRule) bool {
-		return !slices.ContainsFunc(d.Keys, func(other govern.KeyRule) bool { return reflect.DeepEqual(rule, other) })
-	}
-	return len(d.Keys) > 0 && (len(old.Keys) == 0 || slices.ContainsFunc(old.Keys, isDropped))
+	return access.Of(old).Beyond(access.Of(d)).Has(access.Keys, access.Certificates)
 }
 
 // Try evaluates a document against the workloads that use the policy of its name.
@@ -231,8 +224,8 @@ func LossText(w api.PolicyWitness) string {
 // narrowsAccess reports whether d may refuse evidence that old accepts. A new entry can do that too, because its min_svn also
 // applies to the enclaves that are listed by measurement.
 func narrowsAccess(old, d *govern.Document) bool {
-	removesEntry := len(entriesNotIn(old.Allow, d.Allow)) > 0
-	addsMinSVN := slices.ContainsFunc(entriesNotIn(d.Allow, old.Allow), func(a govern.Alternative) bool { return a.SGX != nil && a.SGX.MinSVN > 0 })
-	needsFresherEvidence := old.Freshness == govern.FreshKey && d.Freshness != govern.FreshKey
-	return removesEntry || addsMinSVN || needsFresherEvidence
+	addsMinSVN := slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool {
+		return a.SGX != nil && a.SGX.MinSVN > 0 && !hasEntry(old.Allow, a)
+	})
+	return addsMinSVN || access.Of(old).Beyond(access.Of(d)).Has(access.Build, access.Freshness)
 }

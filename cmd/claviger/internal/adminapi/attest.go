@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -45,7 +46,7 @@ func (r *request) attestEvidence(ctx context.Context) (reply, error) {
 		return nil, p
 	}
 	if in.ReportData == nil {
-		out.addWarnings("report_data is missing, so the evidence may be old, or copied from somebody else")
+		out.Warnings.Addf(gate.WarnNoReportData, "report_data is missing, so the evidence may be old, or copied from somebody else")
 	}
 	return out, nil
 }

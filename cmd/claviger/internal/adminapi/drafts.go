@@ -7,33 +7,31 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 // draft is a statement that a caller has seen as a plan. Its effects are not stored, because they change.
 type draft struct {
-	hash      string
-	statement *govern.Statement
-	says      []string
-	epoch     uint64 // a creation does not name its epoch
-	expires   string // as the caller gave it
+	hash string
+	*admin.Draft
+	epoch   uint64 // a creation does not name its epoch
+	expires string // as the caller gave it
 }
 
 // record returns a change that does the same as the given one, and also fills d.
 func (d *draft) record(change admin.Change) admin.Change {
-	return func(ctx context.Context, s *admin.Session, v *connect.View) (_ *govern.Statement, _ []string, err error) {
+	return func(ctx context.Context, s *admin.Session, v *connect.View) (_ *admin.Draft, err error) {
 		d.epoch = v.Now.Epoch
-		d.statement, d.says, err = change(ctx, s, v)
-		return d.statement, d.says, err
+		d.Draft, err = change(ctx, s, v)
+		return d.Draft, err
 	}
 }
 
 // replay is the admin.Change that yields the recorded statement.
-func (d *draft) replay(_ context.Context, _ *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
+func (d *draft) replay(_ context.Context, _ *admin.Session, v *connect.View) (*admin.Draft, error) {
 	if v.Now.Epoch != d.epoch {
-		return nil, nil, problemf(admin.CodeStale, "the cluster was recovered since this statement was planned. Plan the change again")
+		return nil, problemf(admin.CodeStale, "the cluster was recovered since this statement was planned. Plan the change again")
 	}
-	return d.statement, d.says, nil
+	return d.Draft, nil
 }
 
 // draftStore holds the last maxPlans drafts. It is safe for concurrent use.
@@ -64,7 +62,7 @@ func (s *draftStore) find(hash, name, id string) *draft {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.list {
-		isAboutPolicy := d.statement.Subject() == name && (id == "" || d.statement.Policy.String() == id)
+		isAboutPolicy := d.Statement.Subject() == name && (id == "" || d.Statement.Policy.String() == id)
 		if d.hash == hash && isAboutPolicy {
 			return d
 		}

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
@@ -41,7 +41,7 @@ func (srv *server) checkKey(ctx context.Context) error {
 	}
 	defer cancel()
 	text := []byte("claviger/api/key-check/v1\n") // not a statement, so its signature authorises nothing
-	signature, err := admin.Sign(ctx, &cli.Streams{Env: srv.env, Err: io.Discard}, srv.key, text)
+	signature, err := gate.SignRead(ctx, &cli.Streams{Env: srv.env, Err: io.Discard}, srv.key, text)
 	if err != nil {
 		return fmt.Errorf("%w\nThe server cannot ask for a passphrase. If the key has one, load it with ssh-add first", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -53,7 +54,9 @@ func (r *request) planChange(ctx context.Context) (reply, error) {
 		r.srv.drafts.add(p.Statement, d)
 	}
 	out := statementReply{p}
-	out.addWarnings(warnings...)
+	for _, text := range warnings {
+		out.addWarnings(gate.Warning{Code: gate.WarnWeakEntry, Text: text})
+	}
 	return out, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -31,45 +32,46 @@ const (
 )
 
 var statusOfCode = map[string]int{
-	admin.CodeInvalid:           http.StatusBadRequest,
-	codeWrongToken:              http.StatusUnauthorized,
-	codeBrowser:                 http.StatusForbidden,
-	codeNoKey:                   http.StatusForbidden,
-	codeReadOnly:                http.StatusForbidden,
-	codeCommandOnly:             http.StatusForbidden,
-	admin.CodeNotAuthorized:     http.StatusForbidden,
-	codeNoRoute:                 http.StatusNotFound,
-	admin.CodeNotFound:          http.StatusNotFound,
-	admin.CodeNoSuchProposal:    http.StatusNotFound,
-	codeWrongMethod:             http.StatusMethodNotAllowed,
-	admin.CodeExists:            http.StatusConflict,
-	admin.CodeStale:             http.StatusConflict,
-	admin.CodeRevocationWaiting: http.StatusConflict,
-	admin.CodeJournalAhead:      http.StatusConflict,
-	admin.CodeUnconfirmed:       http.StatusConflict,
-	codeTooLarge:                http.StatusRequestEntityTooLarge,
-	codeWrongHost:               http.StatusMisdirectedRequest,
-	admin.CodeNotListed:         http.StatusUnprocessableEntity,
-	admin.CodeRefused:           http.StatusUnprocessableEntity,
-	codeEvidenceRefused:         http.StatusUnprocessableEntity,
-	admin.CodeSigningFailed:     http.StatusInternalServerError,
-	admin.CodeFailed:            http.StatusInternalServerError,
-	codeNodeOutdated:            http.StatusNotImplemented,
-	codeBusy:                    http.StatusServiceUnavailable,
-	admin.CodeUnavailable:       http.StatusServiceUnavailable,
-	admin.CodeOutcomeUnknown:    http.StatusGatewayTimeout,
+	admin.CodeInvalid:              http.StatusBadRequest,
+	codeWrongToken:                 http.StatusUnauthorized,
+	codeBrowser:                    http.StatusForbidden,
+	codeNoKey:                      http.StatusForbidden,
+	codeReadOnly:                   http.StatusForbidden,
+	codeCommandOnly:                http.StatusForbidden,
+	admin.CodeNotAuthorized:        http.StatusForbidden,
+	codeNoRoute:                    http.StatusNotFound,
+	admin.CodeNotFound:             http.StatusNotFound,
+	admin.CodeNoSuchProposal:       http.StatusNotFound,
+	codeWrongMethod:                http.StatusMethodNotAllowed,
+	admin.CodeExists:               http.StatusConflict,
+	admin.CodeStale:                http.StatusConflict,
+	admin.CodeRevocationWaiting:    http.StatusConflict,
+	admin.CodeRevocationUnfinished: http.StatusConflict,
+	admin.CodeJournalAhead:         http.StatusConflict,
+	admin.CodeUnconfirmed:          http.StatusConflict,
+	codeTooLarge:                   http.StatusRequestEntityTooLarge,
+	codeWrongHost:                  http.StatusMisdirectedRequest,
+	admin.CodeNotListed:            http.StatusUnprocessableEntity,
+	admin.CodeRefused:              http.StatusUnprocessableEntity,
+	codeEvidenceRefused:            http.StatusUnprocessableEntity,
+	admin.CodeSigningFailed:        http.StatusInternalServerError,
+	admin.CodeFailed:               http.StatusInternalServerError,
+	codeNodeOutdated:               http.StatusNotImplemented,
+	codeBusy:                       http.StatusServiceUnavailable,
+	admin.CodeUnavailable:          http.StatusServiceUnavailable,
+	admin.CodeOutcomeUnknown:       http.StatusGatewayTimeout,
 }
 
 // problem is the body of an error response (RFC 9457).
 type problem struct {
-	Type      string         `json:"type"`
-	Title     string         `json:"title"`
-	Status    int            `json:"status"`
-	Code      string         `json:"code"`
-	Detail    string         `json:"detail"`
-	Stage     string         `json:"stage,omitempty"`
-	Proposals []admin.Ending `json:"proposals,omitempty"`
-	Verdict   *api.Verdict   `json:"verdict,omitempty"`
+	Type      string        `json:"type"`
+	Title     string        `json:"title"`
+	Status    int           `json:"status"`
+	Code      string        `json:"code"`
+	Detail    string        `json:"detail"`
+	Stage     string        `json:"stage,omitempty"`
+	Proposals []gate.Ending `json:"proposals,omitempty"`
+	Verdict   *api.Verdict  `json:"verdict,omitempty"`
 	withWarnings
 }
 
@@ -92,7 +94,7 @@ func problemOf(err error) *problem {
 		return p
 	}
 	p := problemf(codeOf(err), "%v", err)
-	if waiting, ok := errors.AsType[*admin.RevocationWaitingError](err); ok {
+	if waiting, ok := errors.AsType[*gate.RevocationWaitingError](err); ok {
 		p.Proposals = waiting.Proposals
 	}
 	if refusal, ok := errors.AsType[*api.Problem](err); ok {

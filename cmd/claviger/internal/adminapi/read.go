@@ -6,6 +6,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/audit"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -71,7 +72,7 @@ func newTeamReply(team api.TeamUse) *teamReply {
 		Domains:     append([]string{}, team.Rights.Domains...),
 	}
 	if team.Policies == nil {
-		out.addWarnings("the node that answered is too old to report the team's members and number of policies")
+		out.Warnings.Addf(gate.WarnNodeOutdated, "the node that answered is too old to report the team's members and number of policies")
 		return out
 	}
 	out.Members = append([]string{}, team.Members...)
@@ -90,7 +91,7 @@ func (r *request) listPolicies(ctx context.Context) (reply, error) {
 	out := &policyListReply{Policies: list}
 	for _, p := range list {
 		if p.Unconfirmed {
-			out.addWarnings(admin.UnconfirmedCaution(p.Name))
+			out.addWarnings(gate.Warning{Code: gate.WarnUnconfirmed, Text: admin.UnconfirmedCaution(p.Name)})
 		}
 	}
 	return out, err
@@ -114,7 +115,7 @@ func (r *request) getPolicy(ctx context.Context) (reply, error) {
 		out.Versions = admin.VersionsOf(&p, events, &api.Usage{})
 		out.Life, err = admin.LifeOf(ctx, v, &p, events)
 		if err == nil && out.Unconfirmed {
-			out.addWarnings(admin.UnconfirmedCaution(p.Name))
+			out.addWarnings(gate.Warning{Code: gate.WarnUnconfirmed, Text: admin.UnconfirmedCaution(p.Name)})
 		}
 		return err
 	})

@@ -106,7 +106,7 @@ func TestOldestPlanIsDropped(t *testing.T) {
 	var store draftStore
 	for i := range maxPlans + 1 {
 		for range 2 { // a repeated plan takes no more space
-			store.add(strconv.Itoa(i), &draft{statement: &govern.Statement{Name: "acme/shop"}})
+			store.add(strconv.Itoa(i), &draft{Draft: &admin.Draft{Statement: &govern.Statement{Name: "acme/shop"}}})
 		}
 	}
 	for i, want := range map[int]bool{0: false, 1: true, maxPlans: true} {

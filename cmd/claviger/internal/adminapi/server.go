@@ -162,7 +162,7 @@ func (srv *server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) 
 	}
 	// These warnings are about the journal, which the server's operator must repair.
 	for _, warning := range req.notices.warnings() {
-		srv.log.Warn(warning)
+		srv.log.Warn(warning.Text)
 		result.addWarnings(warning)
 	}
 	if rt.access == signsChange || err != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -12,11 +13,7 @@ import (
 // statementReply has the same JSON as a policy in the output of 'claviger policy apply'.
 type statementReply struct{ *admin.Plan }
 
-func (s statementReply) addWarnings(warnings ...string) {
-	all := withWarnings{s.Warnings}
-	all.addWarnings(warnings...)
-	s.Warnings = all.Warnings
-}
+func (s statementReply) addWarnings(warnings ...gate.Warning) { s.Warnings.Add(warnings...) }
 
 func (r *request) getStatement(ctx context.Context) (reply, error) {
 	p, err := r.findStatement(ctx, r.newSession())
@@ -25,7 +22,7 @@ func (r *request) getStatement(ctx context.Context) (reply, error) {
 	}
 	out := statementReply{p}
 	if err := checkServerMaySign(p); err != nil {
-		out.addWarnings(err.Error())
+		out.Warnings.Addf(gate.WarnCommandOnly, "%v", err)
 	}
 	return out, nil
 }
@@ -84,7 +81,7 @@ func checkServerMaySign(p *admin.Plan) error {
 	case govern.Create:
 		return nil
 	case govern.Change:
-		if !admin.SameDocument(controlOf(p.InForce), controlOf(p.Document)) {
+		if p.ChangesControl() {
 			return problemf(codeCommandOnly, "the server never changes approvers, writers or frozen; use 'claviger policy propose' and 'claviger policy approve'")
 		}
 		return nil
@@ -94,11 +91,6 @@ func checkServerMaySign(p *admin.Plan) error {
 		}
 	}
 	return problemf(codeCommandOnly, "the server signs only creations, changes, and rotations to the next key version; use 'claviger policy approve'")
-}
-
-// controlOf returns the part of a document that says who controls the policy.
-func controlOf(d *govern.Document) *govern.Document {
-	return &govern.Document{Approvers: d.Approvers, Writers: d.Writers, Frozen: d.Frozen}
 }
 
 type rejectionReply struct {

@@ -3,27 +3,24 @@ package adminapi
 import (
 	"bytes"
 	"encoding/json"
-	"slices"
 	"strings"
 	"sync"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 )
 
 // reply is the body of a response. Each has a list of warnings.
-type reply interface{ addWarnings(...string) }
+type reply interface{ addWarnings(...gate.Warning) }
 
 type withWarnings struct {
-	Warnings []string `json:"warnings"`
+	Warnings gate.Warnings `json:"warnings"`
 }
 
-func (w *withWarnings) addWarnings(warnings ...string) {
+func (w *withWarnings) addWarnings(warnings ...gate.Warning) {
 	if w.Warnings == nil {
-		w.Warnings = []string{}
+		w.Warnings = gate.Warnings{}
 	}
-	for _, warning := range warnings {
-		if !slices.Contains(w.Warnings, warning) {
-			w.Warnings = append(w.Warnings, warning)
-		}
-	}
+	w.Warnings.Add(warnings...)
 }
 
 // noticeBuffer is the standard error of one request. A command prints each notice once, but every caller must see its own.
@@ -39,18 +36,18 @@ func (b *noticeBuffer) Write(p []byte) (int, error) {
 }
 
 // warnings returns the distinct warnings among the notices, which cli.Streams.Notice has written as JSON.
-func (b *noticeBuffer) warnings() []string {
+func (b *noticeBuffer) warnings() gate.Warnings {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var all withWarnings
+	var all gate.Warnings
 	for line := range bytes.Lines(b.text.Bytes()) {
 		var notice struct{ Msg string }
 		if json.Unmarshal(line, &notice) != nil {
 			continue // output of ssh-keygen, which its error repeats
 		}
 		if warning, found := strings.CutPrefix(notice.Msg, "warning: "); found {
-			all.addWarnings(warning)
+			all.Add(gate.Warning{Code: gate.WarnNotice, Text: warning})
 		}
 	}
-	return all.Warnings
+	return all
 }

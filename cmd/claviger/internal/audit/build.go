@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -97,7 +96,7 @@ func (s *session) adviseRevocation(b api.Build) (advice []string) {
 		if !mayAllow(entry, b) && !s.allowsSameImage(entry, b) {
 			continue
 		}
-		build, ok := admin.RevokeArgument(entry)
+		build, ok := buildmatch.RevokeArgument(entry)
 		if !ok {
 			advice = append(advice, fmt.Sprintf("edit entry %d, which also allows other builds; see docs/how-to/revoke.md", i+1))
 			continue

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -149,7 +149,7 @@ func (s *session) signGrant(ctx context.Context, days int) error {
 	if s.grant != nil && s.grant.Statement == string(text) {
 		return nil // do not ask for the passphrase again
 	}
-	signature, err := admin.Sign(ctx, s.cluster.Streams, s.keyFile, text)
+	signature, err := gate.SignRead(ctx, s.cluster.Streams, s.keyFile, text)
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func OfUsage(b api.Build) Build {
 // OfEntry returns the build that has an entry's measurements. A user may quote only one section of an entry for Azure.
 func OfEntry(entry govern.Alternative) Build {
 	build := Build{measurements: map[string]string{}}
-	switch kind := kindOf(entry); {
+	switch kind := KindOf(entry); {
 	case kind == attest.TDX:
 		build.kinds = []attest.TEE{kind, attest.AzureTDX}
 	case kind == attest.SNP:

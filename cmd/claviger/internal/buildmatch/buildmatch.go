@@ -35,7 +35,7 @@ type Result struct {
 
 // Compare compares an entry with what is known of a build.
 func Compare(entry govern.Alternative, build Build) Result {
-	if !slices.Contains(build.kinds, kindOf(entry)) {
+	if !slices.Contains(build.kinds, KindOf(entry)) {
 		return Result{Verdict: Contradicts}
 	}
 	result := Result{Verdict: Matches}
@@ -56,8 +56,8 @@ func Compare(entry govern.Alternative, build Build) Result {
 	return result
 }
 
-// kindOf returns the only kind of evidence that an entry accepts.
-func kindOf(entry govern.Alternative) attest.TEE {
+// KindOf returns the only kind of evidence that an entry accepts.
+func KindOf(entry govern.Alternative) attest.TEE {
 	switch {
 	case entry.SGX != nil:
 		return attest.SGX

@@ -93,7 +93,7 @@ func TestEveryFieldOfAnEntryIsCompared(t *testing.T) {
 			if verdict == Depends {
 				want.Unrecorded = []string{path[strings.Index(path, ".")+1:]}
 			}
-			if got := Compare(entry, OfRecord(recordedBuild(string(kindOf(entry))))); !reflect.DeepEqual(got, want) {
+			if got := Compare(entry, OfRecord(recordedBuild(string(KindOf(entry))))); !reflect.DeepEqual(got, want) {
 				t.Errorf("%s: comparison with a record = %+v, want %+v", path, got, want)
 			}
 			if got := Compare(entry, OfEntry(entry)); !got.PinsAll {

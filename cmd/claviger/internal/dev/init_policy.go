@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/hiddeco/sshsig"
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
@@ -22,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
@@ -171,11 +171,11 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 		return api.ID{}, err
 	}
 
-	signature, err := sshsig.Sign(bytes.NewReader(text), approver, sshsig.HashSHA512, govern.Namespace)
+	signature, err := signCreation(approver, text)
 	if err != nil {
 		return api.ID{}, err
 	}
-	create := api.StatementRequest{Statement: string(text), Signatures: [][]byte{signature.Marshal()}}
+	create := api.StatementRequest{Statement: string(text), Signatures: [][]byte{signature}}
 	reply, err := v.Client.Govern(ctx, create)
 	if _, refused := errors.AsType[*api.Problem](err); !refused {
 		return reply.Policy, err // success, or a failure other than a refusal by the cluster
@@ -186,6 +186,23 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 	}
 	reply, err = v.Client.Govern(ctx, create)
 	return reply.Policy, err
+}
+
+// signCreation consults no journal, because a development policy is simply created again when its cluster has lost it.
+func signCreation(approver ssh.Signer, text []byte) ([]byte, error) {
+	creation, err := govern.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	g, err := gate.New(gate.Facts{})
+	if err != nil {
+		return nil, err
+	}
+	cleared, err := g.Check(gate.Request{Statement: creation}).Clearance()
+	if err != nil {
+		return nil, err
+	}
+	return gate.SignWith(approver, cleared)
 }
 
 // devTeam returns the operator statement that sets up the development team, with approver as its only member.

@@ -14,8 +14,10 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // updateSecret stores a secret if its local value differs from the one that 'guest up' stored last. A value from 'claviger secret put'
@@ -50,7 +52,7 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *a
 	if err != nil {
 		return err
 	}
-	signature, err := admin.Sign(ctx, u.s, approver.Key, []byte(write.Statement))
+	signature, err := u.signSecret(ctx, v, &p, approver.Key, write)
 	if err != nil {
 		return err
 	}
@@ -61,6 +63,26 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *a
 	}
 	u.s.Notice(fmt.Sprintf("Stored the local value of the secret %s as version %d.", path, stored.Version))
 	return files.ReplaceBelow(dir, record, []byte(stamp))
+}
+
+func (u *upFlags) signSecret(ctx context.Context, v *connect.View, p *api.Policy, key string, write api.SecretWrite) ([]byte, error) {
+	statement, err := govern.ParseSecret([]byte(write.Statement))
+	if err != nil {
+		return nil, err
+	}
+	g, err := gate.Open(ctx, v, p, gate.Signer{Streams: u.s, KeyFiles: []string{key}})
+	if err != nil {
+		return nil, err
+	}
+	verdict := g.CheckSecret(statement)
+	for _, warning := range verdict.Warnings {
+		u.s.Notice("warning: " + warning.Text)
+	}
+	cleared, err := verdict.Clearance()
+	if err != nil {
+		return nil, err
+	}
+	return gate.Sign(ctx, u.s, key, cleared)
 }
 
 func (u *upFlags) clusterHasSecret(ctx context.Context, approver *admin.Reader, name string) (bool, error) {

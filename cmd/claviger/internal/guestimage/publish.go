@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -141,7 +142,7 @@ func (p *publisher) checkInput() (platforms []platform, err error) {
 	if own := filepath.Join(p.dir, filesDir, guestConfig); exists(own) {
 		return nil, cli.Usagef("%s already names the cluster and the policy; remove that file, or use 'claviger guest build'", own)
 	}
-	p.signer, err = admin.ReadPublicKey(p.key)
+	p.signer, err = gate.ReadPublicKey(p.key)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -23,12 +24,12 @@ func (p *publisher) preparePolicy(ctx context.Context) error {
 	if err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	state, err := p.session.Plan(ctx, admin.Publish(p.policy))
+	state, err := p.session.PlanPublish(ctx, p.policy)
 	if admin.Code(err) == admin.CodeNotFound {
 		if err := p.createPolicy(ctx, first); err != nil {
 			return err
 		}
-		state, err = p.session.Plan(ctx, admin.Publish(p.policy))
+		state, err = p.session.PlanPublish(ctx, p.policy)
 	}
 	if err != nil {
 		return err
@@ -95,18 +96,12 @@ func (p *publisher) approve(ctx context.Context, title string, plan *admin.Plan)
 		p.s.Notice(title + ": this has been signed already.")
 		return plan, nil
 	}
-	says := slices.Concat(plan.Says, plan.Warnings)
+	says := slices.Concat(plan.Says, plan.Warnings.TextsBeyond(plan.Says))
 	for _, ending := range plan.Ends {
 		says = slices.Concat(says, []string{"this ENDS the following proposal"}, ending.Describe())
 	}
 	if err := p.confirm(ctx, title+", with statement "+plan.Statement, says); err != nil {
 		return nil, err
-	}
-	// A removal may have been proposed while the question was open.
-	if plan.Current != nil {
-		if _, err := p.session.Plan(ctx, admin.Publish(plan.Policy)); err != nil {
-			return nil, err
-		}
 	}
 	return p.session.Approve(ctx, plan)
 }
@@ -128,7 +123,7 @@ func (p *publisher) allowImage(ctx context.Context, target *deployment, platform
 		p.result.Constraints = append(p.result.Constraints, platform.Measurements.Constraint)
 	}
 
-	plan, err := p.session.Plan(ctx, admin.Publish(target.policyID(), builds...))
+	plan, err := p.session.PlanPublish(ctx, target.policyID(), builds...)
 	if admin.Code(err) == admin.CodeOutdated { // the next run must build again, because Debian may have fixed the revoked image
 		return errors.Join(err, os.Remove(filepath.Join(p.out, unfinishedFile)))
 	}
@@ -146,7 +141,7 @@ func (p *publisher) allowImage(ctx context.Context, target *deployment, platform
 		})
 	}
 	for _, entry := range admin.OtherBuilds(plan.InForce, builds) {
-		if build, ok := admin.RevokeArgument(entry); ok {
+		if build, ok := buildmatch.RevokeArgument(entry); ok {
 			p.result.Revoke = append(p.result.Revoke, "claviger policy revoke "+p.policy+" "+remedy.Word(build)+target.commandFlags)
 		}
 	}

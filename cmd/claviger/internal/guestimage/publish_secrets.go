@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -253,7 +252,7 @@ func (p *publisher) warnOfUnknownVariables(s storedSecret, variables string) {
 // storeSecrets stores the values that have changed since this user last published them.
 func (p *publisher) storeSecrets(ctx context.Context, target *deployment) error {
 	// The build has taken minutes, so check the policy and its secrets again.
-	state, err := p.session.Plan(ctx, admin.Publish(target.policyID()))
+	state, err := p.session.PlanPublish(ctx, target.policyID())
 	if err != nil {
 		return err
 	}
@@ -322,7 +321,7 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 		return err
 	}
 	for _, warning := range warnings {
-		p.warn(v.file + ": " + warning)
+		p.warn(v.file + ": " + warning.Text)
 	}
 	if err := writeReceipt(policyID, name, receipt{version, hash, v.variables}); err != nil {
 		p.warn("the next run will store this secret again: " + err.Error())

@@ -18,8 +18,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
 	"github.com/claviger/claviger/cmd/internal/container/logapi"
@@ -75,7 +75,7 @@ func (f *guestFlags) withClient(cmd *cobra.Command, use func(context.Context, *l
 	if err != nil {
 		return err
 	}
-	client, err := logapi.NewClient(guest, func(statement []byte) ([]byte, error) { return admin.Sign(ctx, f.s, f.key, statement) })
+	client, err := logapi.NewClient(guest, func(statement []byte) ([]byte, error) { return gate.SignRead(ctx, f.s, f.key, statement) })
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ const (
 	maxDamagedLines = 1000      // a file with more is not a journal; this also limits the number of errors kept
 )
 
-// Entry is one record in a journal. At most one of Statement, Secret, Operator, Recovery and Skip is set. In the entry that
+// Entry is one record in a journal. At most one of Statement, Secret, Operator, Recovery, Skip and Applied is set. In the entry that
 // records a cluster's bootstrap, none is set.
 type Entry struct {
 	Cluster api.ID    `json:"cluster"`
@@ -39,8 +39,10 @@ type Entry struct {
 	Index   uint64 `json:"index,omitempty"`    // in the Raft log
 	LogSize uint64 `json:"log_size,omitempty"` // of the transparency log
 
-	Done    bool `json:"done,omitempty"`    // the cluster has applied the statement
-	Refused bool `json:"refused,omitempty"` // the cluster has refused it
+	Done     bool `json:"done,omitempty"`      // the cluster has applied the statement
+	Refused  bool `json:"refused,omitempty"`   // the cluster has refused it
+	FromFile bool `json:"from_file,omitempty"` // 'claviger policy apply' has signed it
+	Copied   bool `json:"copied,omitempty"`    // a repair has taken the entry from another journal
 
 	Policy     api.ID   `json:"policy,omitzero"`
 	Statement  string   `json:"statement,omitempty"`  // a govern.Statement
@@ -56,7 +58,8 @@ type Entry struct {
 	Says     []string       `json:"says,omitempty"`     // a description for people
 	Proof    []api.Approval `json:"proof,omitempty"`    // an operator's signature of this entry
 
-	Skip api.ID `json:"skip,omitzero"` // the hash of a lost statement that the key's owner has decided not to repeat
+	Skip    api.ID `json:"skip,omitzero"`    // the hash of a lost statement that the key's owner has decided not to repeat
+	Applied api.ID `json:"applied,omitzero"` // the hash of an uncertain change that the key's owner has declared applied
 
 	Origin string `json:"-"` // file and line, for messages
 }
@@ -142,10 +145,7 @@ func appendLines(path string, text []byte) error {
 	defer f.Close()
 
 	if info, err := f.Stat(); err == nil && info.Size() > 0 {
-		// A zero byte at the start means that an editor has saved the file as UTF-16 or UTF-32.
-		first := make([]byte, 4)
-		n, _ := f.ReadAt(first, 0)
-		if bytes.Contains(first[:n], []byte{0}) {
+		if isWideText(f) {
 			return fmt.Errorf("%s is not in UTF-8", path)
 		}
 		// Terminate a torn last line, so that it does not corrupt the first new one.

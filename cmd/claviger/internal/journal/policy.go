@@ -43,31 +43,17 @@ func (e Entry) History(c *api.Cluster, p *api.Policy) (entries []Entry) {
 // SaveHistory appends to each journal those statements of a policy's history that it does not yet record as applied. The
 // new entries take the cluster's position from the entry at.
 func SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
-	Saved{}.SaveHistory(s, paths, at, c, p)
-}
-
-// Saved remembers, by a journal's path, the statements of one cluster that it records as applied.
-type Saved map[string]map[string]bool
-
-// SaveHistory is like the function of that name, but reads each journal only once.
-func (saved Saved) SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
+	history := at.History(c, p)
 	for _, path := range paths {
 		journal := []string{path}
-		if saved[path] == nil {
-			saved[path] = map[string]bool{}
-			saved.remember(path, ReadIntact(s, journal, c.ClusterID))
+		entries, _ := Statements(s, journal, c.ClusterID) // a damaged line is written again
+		saved := map[string]bool{}
+		for _, e := range entries {
+			if e.Done && e.Policy == p.ID {
+				saved[e.Statement] = true
+			}
 		}
-		missing := slices.DeleteFunc(at.History(c, p), func(e Entry) bool { return saved[path][e.Statement] })
-		Append(s, journal, missing...)
-		saved.remember(path, missing)
-	}
-}
-
-func (saved Saved) remember(path string, entries []Entry) {
-	for _, e := range entries {
-		if e.Done {
-			saved[path][e.Statement] = true
-		}
+		Append(s, journal, slices.DeleteFunc(slices.Clone(history), func(e Entry) bool { return saved[e.Statement] })...)
 	}
 }
 

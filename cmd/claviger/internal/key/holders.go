@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
@@ -88,7 +89,7 @@ func groupOffers(holders []api.PolicyHolder, names []string) []offer {
 		o.Handover.Keys = append(o.Handover.Keys, govern.OfferedKey{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces})
 		text, _ := json.Marshal(o.Handover)
 		o.Hash = api.ID(sha256.Sum256(text)).String()
-		o.Says = admin.ExplainStep(&govern.Statement{Kind: govern.SettleHandover, Handover: o.Handover}, nil)
+		o.Says = gate.ExplainStep(&govern.Statement{Kind: govern.SettleHandover, Handover: o.Handover}, nil)
 	}
 	return offers
 }

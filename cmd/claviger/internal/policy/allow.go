@@ -20,6 +20,7 @@ TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…> for TDX. An AWS instance is NITROT
 _PCR12. A Nitro Enclave is NITRO:<pcr0> with NITRO_PCR1 and NITRO_PCR2; add NITRO_PCR3 to pin its parent's IAM role.
 
 Compare the measurements with a build that you trust. Other builds stay allowed until you run 'claviger policy revoke'.
+The new entry gets the firmware requirement (tcb, min_tcb) that the policy's entries for its platform share.
 ` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,

@@ -34,7 +34,8 @@ func policyApplyCommand(s *cli.Streams) *cobra.Command {
 difference. Every approver runs the same command in their own checkout, and their signatures add up.
 
 It refuses a file that would restore a removed build, approver or writer, as an outdated checkout does. To restore one on
-purpose, use 'claviger policy propose'. A policy without a file stays as it is.
+purpose, use 'claviger policy propose'. A policy without a file stays as it is. If a file equals the policy again, the
+command withdraws a grant that only this key has proposed with it.
 
 Exit codes: 0 if every file is in force, 4 if changes are planned or waiting, 1 if something was refused or failed, and 2 if a
 flag or a file is invalid, in which case nothing is signed.`,
@@ -174,7 +175,7 @@ func (f *applyFlags) writeFile(w io.Writer, file fileReport) {
 		return
 	}
 	writePlan(w, file.Plan)
-	table.List("warning", file.Warnings)
+	table.List("warning", file.Warnings.TextsBeyond(file.Says))
 	if file.State == admin.Waiting {
 		table.Add("state", "waiting for %s", cli.Count(file.Missing, "more approval"))
 	} else {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -49,11 +50,11 @@ func diffFiles(s *cli.Streams, oldFile, newFile string) error {
 		return err
 	}
 	view := &documentView{Policy: d.Policy, Says: []string{"nothing changes"}}
-	if !admin.SameDocument(old, d) {
+	if !access.SameDocument(old, d) {
 		if err := checkMayFollow(old, d); err != nil {
 			return fmt.Errorf("%s cannot follow %s: %w", newFile, oldFile, err)
 		}
-		view.Says = append(govern.Differences(old, d), admin.DocumentRemarks(old, d, state.KnownLevel())...)
+		view.Says = append(access.Differences(old, d), admin.DocumentRemarks(old, d, state.KnownLevel())...)
 	}
 	return s.Print(view, view.writeText)
 }

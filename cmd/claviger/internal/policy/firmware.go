@@ -9,7 +9,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyFirmwareCommand(s *cli.Streams) *cobra.Command {
@@ -24,14 +23,18 @@ the firmware, so that restarted VMs are not refused.
 		Example: "  claviger policy firmware acme/orders next.binarypb --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
+			return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*admin.Draft, error) {
 				var notes []string
 				change := admin.AllowFirmware(args[0], func(current []firmware.Entry) (added []firmware.Entry, err error) {
 					added, notes, err = selection.Extend(s, args[1], v.Target.World, current)
 					return added, err
 				})
-				st, says, err := change(ctx, session, v)
-				return st, append(notes, says...), err
+				draft, err := change(ctx, session, v)
+				if err != nil {
+					return nil, err
+				}
+				draft.Says = append(notes, draft.Says...)
+				return draft, nil
 			})
 		},
 	}

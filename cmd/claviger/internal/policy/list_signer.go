@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -120,7 +121,7 @@ func (r *signerReport) readPolicy(ctx context.Context, v *connect.View, id api.I
 	if err != nil {
 		return err
 	}
-	loss, err := admin.OpenLoss(ctx, v, id)
+	loss, err := gate.OpenLoss(ctx, v, id)
 	if err != nil {
 		return err
 	}

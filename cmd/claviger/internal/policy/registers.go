@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	clustercmd "github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/govern"
@@ -80,7 +81,7 @@ func (f *StepFlags) readBackup(cmd *cobra.Command, file string) (*backup.Manifes
 func (f *StepFlags) newSubmission(cmd *cobra.Command, st *govern.Statement, backupFile string) (*admin.Session, []string, error) {
 	switch {
 	case !st.AcceptsMany() && backupFile == "":
-		return f.newSession(), admin.ExplainStep(st, nil), nil
+		return f.newSession(), gate.ExplainStep(st, nil), nil
 	case !st.AcceptsMany():
 		return nil, nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
 	case backupFile == "":

@@ -108,12 +108,15 @@ type submission struct {
 }
 
 func (f *StepFlags) printPlan(p *admin.Plan) error {
-	for _, warning := range p.Warnings {
+	for _, warning := range p.Warnings.TextsBeyond(p.Says) {
 		f.cluster.Streams.Notice("warning: " + warning)
 	}
 	sub := &submission{Plan: p, Done: p.IsDone(), File: f.out}
 	onlyShown := !sub.Done && sub.File == ""
 	switch {
+	case !p.GivesUp.IsZero() && !f.dryRun:
+		sub.File = ""
+		sub.Next = "The policy is unchanged. Your journal now says that you have given up this removal."
 	case p.State == admin.Unchanged:
 		sub.File = ""
 		sub.Next = "There is nothing to change, so nothing was signed or written."
@@ -168,6 +171,10 @@ func (v *submission) nextAction(key, sameCluster string) string {
 			text += "\n\n" + confirmationAdvice(v.Reference, key, sameCluster)
 		}
 		return text
+	case v.Done && v.Kind == string(govern.Reject) && v.RejectedStillWaits():
+		return "Your rejection is recorded. The proposal is STILL WAITING, because enough other approvers can sign it."
+	case v.Done && v.Kind == string(govern.Reject):
+		return "The proposal has been discarded, and the policy is unchanged."
 	case v.Done:
 		return "The change has been applied."
 	case len(v.Signed) > 0 && v.Parsed.AcceptsMany():

@@ -76,7 +76,9 @@ func policyRejectCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reject POLICY", Short: "Reject or withdraw a pending statement",
 		Long: `The proposer can withdraw a statement alone. Otherwise it is discarded when too few approvers remain to reach the
-threshold. An approver who has rejected a statement can no longer sign it.` + HowToApprove,
+threshold. An approver who has rejected a statement can no longer sign it.
+
+If a removal that you have signed has ended without being applied, rejecting it tells your journal that you no longer want it.` + HowToApprove,
 		Example: "  claviger policy reject acme/orders --cluster cluster.json --proposal 4fe6… --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -205,14 +205,16 @@ func (c *command) signAll(ctx context.Context, repairs []*policyRepair) error {
 	forNext := []journal.Entry{journal.At(&c.clusterState, c.cluster.Now())} // the next approver's command refuses an empty file
 	written := map[api.ID]bool{}
 	advanceEach(repairs, func(r *policyRepair) error {
+		r.keepEvidence(r.history)
 		signed, err := r.signSteps(ctx, r.history, r.steps)
-		if err != nil || c.out == "" {
+		hasResult := err == nil || errors.Is(err, errNoApprover)
+		if !hasResult || c.out == "" {
 			return err
 		}
 		forNext = append(forNext, r.entriesForNextApprover(signed)...)
 		r.report.File = c.out
 		written[r.report.Policy] = true
-		return nil
+		return err
 	})
 	if c.out == "" {
 		return nil

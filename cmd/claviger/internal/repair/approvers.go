@@ -111,7 +111,9 @@ func (c *command) measureCoverage(approvers *govern.Approvers, writers []string)
 // markOwnerAsRead marks the journal of a file's owner as read. It counts only a journal with entries from before the recovery,
 // because the first round of a repair creates a new journal where one is missing.
 func (c *command) markOwnerAsRead(file *journalFile) {
-	predatesRecovery := slices.ContainsFunc(file.entries, func(e journal.Entry) bool { return e.Epoch > 0 && e.Epoch < c.clusterState.Epoch })
+	predatesRecovery := slices.ContainsFunc(file.entries, func(e journal.Entry) bool {
+		return !e.Copied && e.Epoch > 0 && e.Epoch < c.clusterState.Epoch
+	})
 	if !predatesRecovery {
 		if file.key != "" && c.report.Unconfirmed {
 			c.s.Notice(fmt.Sprintf("warning: the journal of the key %s has nothing from before the recovery, so statements that it has signed may stay lost. "+
@@ -176,7 +178,7 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []*si
 	candidates := slices.Clone(cover.signers)
 	sawOne := false
 	for _, e := range entries {
-		if e.Done || e.Epoch >= epoch || len(e.Signatures) == 0 {
+		if e.Done || e.Copied || e.Epoch >= epoch || len(e.Signatures) == 0 {
 			continue
 		}
 		signers, err := e.Signers()

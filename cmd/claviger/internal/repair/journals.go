@@ -136,7 +136,8 @@ func (c *command) addEntries(file *journalFile) {
 		if notRefused[signedText(e)] {
 			e.Refused = false
 		}
-		if isSkipEntry(e) && !maySkip {
+		isAnswer := isSkipEntry(e) || !e.Applied.IsZero()
+		if isAnswer && !maySkip {
 			continue
 		}
 		c.entries = append(c.entries, e)

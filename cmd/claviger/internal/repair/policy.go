@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -29,7 +30,11 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 	}
 	c.recordSkips()
 	if c.shouldSign() {
+		c.keepEvidence(h)
 		signed, err := c.signSteps(ctx, h, steps)
+		if errors.Is(err, errNoApprover) {
+			return errors.Join(err, c.writeForNextApprover(signed))
+		}
 		if err != nil {
 			return err
 		}
@@ -95,34 +100,12 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 	if err := h.Link(steps, c.cluster.Now(), lastDay); err != nil {
 		return nil, err
 	}
-	c.report.Steps = describeSteps(steps)
-	c.report.warnInConfirmation()
-	if err := c.listEndedProposals(h, steps); err != nil {
+	steps, err = c.passGate(h, steps)
+	if err != nil {
 		return nil, err
 	}
+	c.report.warnInConfirmation()
 	return steps, nil
-}
-
-// listEndedProposals adds to the report the waiting proposals that each step ends. A waiting revocation does not block a repair,
-// which may have lost revocations to repeat.
-func (c *command) listEndedProposals(h *plan.History, steps []plan.Step) error {
-	if len(h.Policy.Open) == 0 {
-		return nil
-	}
-	waiting, err := admin.WaitingOf(h.Policy, c.cluster.Now())
-	if err != nil {
-		return err
-	}
-	for i, step := range steps {
-		if step.Kind == govern.ConfirmRegisters { // it is sent only with all its signatures, and then ends nothing
-			continue
-		}
-		c.report.Steps[i].Ends, err = waiting.Check(&step.Statement, nil, admin.RefuseEnding)
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // readClusterState reads how far the policy's repair has progressed. With --key, it also reads the holders of the policy's
@@ -152,7 +135,11 @@ func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 	default:
 		return err
 	}
-	return c.findLostSecrets(ctx, h)
+	err = c.findLostSecrets(ctx, h)
+	if journal.IsRefusal(err) && len(h.Plan(c.options).Steps) > 0 {
+		return nil // a lost step may add this key, and no confirmation can precede that step
+	}
+	return err
 }
 
 // findLostSecrets compares the secrets in the journals with those in the cluster, and adds a task for each lost write.
@@ -168,8 +155,11 @@ func (c *command) findLostSecrets(ctx context.Context, h *plan.History) error {
 	request := api.SecretListRequest{Constraint: "POLICY:" + h.Policy.ID.String(), Statement: statement, Signature: signature}
 	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		list, err := v.Client.Secrets(ctx, request)
+		if err != nil {
+			return connect.Unreached(err)
+		}
 		c.addLostSecretTasks(h, list.Secrets)
-		return connect.Unreached(err)
+		return nil
 	})
 }
 
@@ -193,13 +183,14 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	c.report.unopened = unopened
 	c.report.Unconfirmed = unopened.Pending
 	c.report.UnopenedStores = unopened.Stores
-	c.loss, err = admin.OpenLoss(ctx, v, c.report.Policy)
+	c.loss, err = gate.OpenLoss(ctx, v, c.report.Policy)
 	if err != nil {
 		return err
 	}
 	// Without a reported loss, the flag keeps its value until this run has applied --all-started. That is for nodes of release
 	// 0.9.0, which report no loss: readClusterState sets the flag for them.
 	reportsLoss := c.loss.To > 0
+	c.options.Confirmed = reportsLoss && !unopened.Pending
 	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
 	if reportsLoss {
 		c.report.AwaitsAllStarted = true
@@ -224,7 +215,8 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 
 	incomplete := len(p.Steps) > 0 || c.report.blocksConfirmation()
 	if c.confirm && incomplete {
-		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them")
+		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them. " +
+			"If another approver has written a file with --out, add --with FILE, which may settle them")
 	}
 	if c.confirm && c.report.Unconfirmed {
 		steps = append(steps, plan.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
@@ -308,7 +300,11 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 		if step.Kind == govern.Create {
 			continue // it is repeated with its original signature
 		}
-		added, err := c.addSignatures(ctx, step)
+		cleared, err := c.verdicts[i].Clearance()
+		if err != nil {
+			return nil, err
+		}
+		added, err := c.addSignatures(ctx, step, cleared)
 		if err != nil {
 			return nil, err
 		}
@@ -322,7 +318,7 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	}
 
 	if needsMoreSignatures && !isApprover {
-		return nil, fmt.Errorf("nothing was changed: your key is not an approver of %s", h.Policy.Name)
+		return signed, c.explainWhoMustSign(h.Policy.Name, steps)
 	}
 	if needsMoreSignatures && c.out == "" {
 		return nil, cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
@@ -342,12 +338,12 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 
 // addSignatures signs a step with every --key, and adds the approvers' signatures to step.Signatures. It reports whether any
 // of the keys is an approver's.
-func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool, err error) {
+func (c *command) addSignatures(ctx context.Context, step plan.Step, cleared gate.Clearance) (added bool, err error) {
 	if err := c.cluster.OpenAndAnnounceSigning(); err != nil {
 		return false, err
 	}
 	for _, name := range c.keys {
-		signature, err := admin.Sign(ctx, c.s, name, step.Text)
+		signature, err := gate.Sign(ctx, c.s, name, cleared)
 		if err != nil {
 			return false, err
 		}
@@ -417,6 +413,9 @@ func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 			}
 			c.report.Steps[i].Done = reply.Done
 			at.Index = reply.Index
+			if step.Kind == govern.ConfirmRegisters { // it does not become part of the history that is saved below
+				journal.Append(c.s, journal.Paths(c.keys...), at.Signed(&c.clusterState, nil, string(step.Text), signaturesOf(step)))
+			}
 		}
 
 		// Save the history even after a failure, because the earlier steps were applied.

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -44,6 +45,7 @@ type command struct {
 	clusterState api.Cluster     // at the start of this run
 	entries      []journal.Entry // the journals' entries about this cluster
 	options      plan.Options
+	verdicts     []*gate.Verdict // one for each step of the report
 	report       report
 }
 
@@ -52,7 +54,14 @@ func Command(s *cli.Streams) *cobra.Command {
 	c := &command{
 		s: s,
 		// The lists are not nil, so that they appear as [] in JSON.
-		report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}, UnreadWriters: []string{}},
+		report: report{
+			Steps:          []stepReport{},
+			Questions:      []stepReport{},
+			Tasks:          []plan.Task{},
+			Warnings:       gate.Warnings{},
+			UnreadJournals: []string{},
+			UnreadWriters:  []string{},
+		},
 	}
 	cmd := &cobra.Command{
 		Use: "repair [POLICY]", Short: "Re-sign the statements that were lost in a recovery",
@@ -194,7 +203,7 @@ const idDigits = 16
 
 // readAnswers sets c.options from --skip, --repeat, and the earlier skips that the journals record. --repeat overrides a skip.
 func (c *command) readAnswers() error {
-	c.options = plan.Options{Repeat: map[api.ID]bool{}, Skip: plan.Skipped(c.entries)}
+	c.options = plan.Answers(c.entries)
 	for i, prefix := range slices.Concat(c.skip, c.repeat) {
 		id, found := c.findStatement(prefix)
 		if !found {
@@ -227,7 +236,7 @@ func (c *command) recordSkips() {
 	if !c.shouldSign() {
 		return
 	}
-	recorded := plan.Skipped(c.entries)
+	recorded := plan.Answers(c.entries).Skip
 	for id, skipped := range c.options.Skip {
 		if skipped && !recorded[id] {
 			journal.Append(c.s, journal.Paths(c.keys...), journal.Entry{Cluster: c.clusterState.ClusterID, Skip: id})
@@ -317,7 +326,7 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 		if !h.Exists {
 			return nil
 		}
-		loss, err := admin.OpenLoss(ctx, v, h.Policy.ID)
+		loss, err := gate.OpenLoss(ctx, v, h.Policy.ID)
 		if err != nil {
 			return err
 		}

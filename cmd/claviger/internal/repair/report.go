@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -20,21 +20,22 @@ import (
 
 // report is the output of 'claviger repair'.
 type report struct {
-	Policy           api.ID       `json:"policy,omitzero"`
-	Name             string       `json:"name,omitempty"`
-	NameTaken        bool         `json:"name_taken,omitempty"`
-	Journals         []string     `json:"journals"`
-	Steps            []stepReport `json:"steps"`
-	Questions        []stepReport `json:"questions"`
-	Tasks            []plan.Task  `json:"todo"`
-	Unconfirmed      bool         `json:"unconfirmed"`
-	UnopenedStores   uint64       `json:"unopened_stores"`
-	UnreadJournals   []string     `json:"unread_journals"` // names of approvers
-	UnreadWriters    []string     `json:"unread_writers"`  // names of writers whose journals were not read
-	AwaitsAllStarted bool         `json:"awaits_all_started"`
-	File             string       `json:"file,omitempty"`
-	Complete         bool         `json:"complete"`
-	Next             string       `json:"next"`
+	Policy           api.ID        `json:"policy,omitzero"`
+	Name             string        `json:"name,omitempty"`
+	NameTaken        bool          `json:"name_taken,omitempty"`
+	Journals         []string      `json:"journals"`
+	Steps            []stepReport  `json:"steps"`
+	Questions        []stepReport  `json:"questions"`
+	Tasks            []plan.Task   `json:"todo"`
+	Warnings         gate.Warnings `json:"warnings"`
+	Unconfirmed      bool          `json:"unconfirmed"`
+	UnopenedStores   uint64        `json:"unopened_stores"`
+	UnreadJournals   []string      `json:"unread_journals"` // names of approvers
+	UnreadWriters    []string      `json:"unread_writers"`  // names of writers whose journals were not read
+	AwaitsAllStarted bool          `json:"awaits_all_started"`
+	File             string        `json:"file,omitempty"`
+	Complete         bool          `json:"complete"`
+	Next             string        `json:"next"`
 
 	advice         string // Next, without what has happened
 	unopened       cluster.Unopened
@@ -59,20 +60,21 @@ func (r *report) appliedSteps() (done int) {
 }
 
 type stepReport struct {
-	ID      api.ID         `json:"id,omitzero"`
-	Kind    govern.Kind    `json:"kind"`
-	Says    []string       `json:"says"`
-	Ends    []admin.Ending `json:"ends,omitempty"` // the waiting proposals that the step ends
-	Done    bool           `json:"done"`
-	Missing int            `json:"missing,omitempty"` // the number of signatures still needed
+	ID      api.ID        `json:"id,omitzero"`
+	Kind    govern.Kind   `json:"kind"`
+	Says    []string      `json:"says"`
+	Ends    []gate.Ending `json:"ends,omitempty"` // the waiting proposals that the step ends
+	Done    bool          `json:"done"`
+	Missing int           `json:"missing,omitempty"` // the number of signatures still needed
 
+	optional   bool // see plan.Step
 	endsRepair bool // this is the statement of --all-started
 }
 
 func describeSteps(steps []plan.Step) []stepReport {
 	list := []stepReport{}
 	for _, step := range steps {
-		says := admin.ExplainStep(&step.Statement, step.Before)
+		says := gate.ExplainStep(&step.Statement, step.Before)
 		if step.Note != "" {
 			says = append(says, step.Note)
 		}
@@ -81,7 +83,7 @@ func describeSteps(steps []plan.Step) []stepReport {
 			says = []string{"declares that EVERY workload has started and used its keys since the recovery",
 				"a key name that the cluster does not know then counts as new, and gets the newest version"}
 		}
-		list = append(list, stepReport{ID: step.ID, Kind: step.Kind, Says: says, endsRepair: ends})
+		list = append(list, stepReport{ID: step.ID, Kind: step.Kind, Says: says, optional: step.Optional, endsRepair: ends})
 	}
 	return list
 }
@@ -157,11 +159,9 @@ func (r *report) writePlan(w io.Writer) {
 		writeItem(w, fmt.Sprint("step ", i+1), step.title(), step.ID, step.Says)
 		for _, ending := range step.Ends {
 			table.List("ends", ending.Describe())
-			if ending.DropsRemoval {
-				table.Add("", "WARNING: this step DISCARDS that proposal, so what it takes away stays in force. Have it approved first")
-			}
 		}
 	}
+	table.List("warning", r.Warnings.TextsBeyond(r.stepLines()))
 	for _, q := range r.Questions {
 		id := fmt.Sprintf("%.*s", idDigits, q.ID)
 		writeItem(w, "question", string(q.Kind), q.ID, append(q.Says, "answer with --repeat "+id+" or --skip "+id))
@@ -175,6 +175,13 @@ func (r *report) writePlan(w io.Writer) {
 	table.List("not seen", r.blindSpots())
 }
 
+func (r *report) stepLines() (lines []string) {
+	for _, step := range r.Steps {
+		lines = append(lines, step.Says...)
+	}
+	return lines
+}
+
 func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegisters }
 
 // warnInConfirmation adds warnings to the confirmation step, if there is one, about its effect on secrets that may be outdated,
@@ -182,6 +189,12 @@ func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegister
 func (r *report) warnInConfirmation() {
 	if at := slices.IndexFunc(r.Steps, isConfirmation); at >= 0 {
 		r.Steps[at].Says = slices.Concat(r.Steps[at].Says, r.writersWarning(), r.unopened.Warning())
+		if len(r.UnreadWriters) > 0 {
+			r.Warnings.Addf(gate.WarnJournalIncomplete, "%s", r.writersWarning()[0])
+		}
+		if r.unopened.Stores > 0 {
+			r.Warnings.Addf(gate.WarnStoresUnopened, "%s", r.unopened.Warning()[0])
+		}
 	}
 }
 
@@ -235,5 +248,5 @@ func (r *report) blocksConfirmation() bool {
 
 // hasOpenQuestions reports whether a question is unanswered. A retirement does not count, because it can follow the confirmation.
 func (r *report) hasOpenQuestions() bool {
-	return slices.ContainsFunc(r.Questions, func(q stepReport) bool { return q.Kind != govern.RetireKeys })
+	return slices.ContainsFunc(r.Questions, func(q stepReport) bool { return q.Kind != govern.RetireKeys && !q.optional })
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -25,7 +26,7 @@ type Write struct {
 }
 
 // Put stores a secret as 'claviger secret put' does, with one key that must suffice alone. Its warnings never quote the value.
-func Put(ctx context.Context, cluster connect.Flags, key string, w Write) (version uint64, warnings []string, err error) {
+func Put(ctx context.Context, cluster connect.Flags, key string, w Write) (version uint64, warnings gate.Warnings, err error) {
 	f := writeFlags{s: cluster.Streams, cluster: cluster, keys: []string{key}, id: w.PolicyID, expected: w.Expected}
 	v := &value{format: w.Format, bytes: w.Value}
 	if w.Format == api.SecretBytes {
@@ -37,12 +38,12 @@ func Put(ctx context.Context, cluster connect.Flags, key string, w Write) (versi
 	if err != nil {
 		return 0, nil, err
 	}
-	return out.Version, out.Notes, nil
+	return out.Version, out.Warnings, nil
 }
 
 // Delete is like Put, but deletes the secret, and ignores w.Format and w.Value. If the secret has been deleted already,
 // it signs nothing, and returns the version of that deletion.
-func Delete(ctx context.Context, cluster connect.Flags, key string, w Write) (uint64, []string, error) {
+func Delete(ctx context.Context, cluster connect.Flags, key string, w Write) (uint64, gate.Warnings, error) {
 	f := writeFlags{s: cluster.Streams, cluster: cluster, keys: []string{key}, id: w.PolicyID, expected: w.Expected}
 	p := path{w.Policy, w.Name}
 	team, _, _ := govern.SplitName(w.Policy)
@@ -62,7 +63,7 @@ func Delete(ctx context.Context, cluster connect.Flags, key string, w Write) (ui
 	if err != nil {
 		return 0, nil, err
 	}
-	return out.Version, out.Notes, nil
+	return out.Version, out.Warnings, nil
 }
 
 // checkExpected compares a secret's version with the expected one. No other write can come between this check and

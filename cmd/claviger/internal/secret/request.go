@@ -10,11 +10,11 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
@@ -28,11 +28,13 @@ import (
 type request struct {
 	write         api.SecretWrite
 	statement     *govern.SecretStatement
-	signers       []govern.Key     // the keys that made write.Signatures
+	signers       []govern.Key // the keys that made write.Signatures
+	policy        *api.Policy
 	document      *govern.Document // the policy's current document
 	versionExists bool             // the cluster has this version already, from this request or another
-	notes         []string         // warnings for the user
-	entry         journal.Entry    // what recordInJournals has written
+	warnings      gate.Warnings
+	verdict       *gate.Verdict
+	entry         journal.Entry // what recordInJournals has written
 }
 
 // newRequest parses a write, and checks that its ciphertext and its signatures match its statement.
@@ -104,19 +106,14 @@ func currentPolicy(ctx context.Context, v *connect.View, nameOrID string) (*api.
 	return &p, govern.InForce(events), nil
 }
 
-// noteWaitingRevocations adds a note for each proposal that revokes a build, because that build can still read a new value.
-func (r *request) noteWaitingRevocations(p *api.Policy, now time.Time) error {
-	if r.statement.Delete {
-		return nil
-	}
-	waiting, err := admin.WaitingOf(p, now)
+// passGate checks the request against its policy and the keys' journals. signAndSend acts on a refusal.
+func (f *writeFlags) passGate(ctx context.Context, v *connect.View, r *request) error {
+	g, err := gate.Open(ctx, v, r.policy, gate.Signer{Streams: f.s, KeyFiles: f.keys})
 	if err != nil {
 		return err
 	}
-	for _, hash := range waiting.RevokingBuilds() {
-		r.notes = append(r.notes, fmt.Sprintf("the revocation %s is still WAITING for approval, so its build can read this value. "+
-			"If that build is compromised, store a new value once the revocation has been applied", hash))
-	}
+	r.verdict = g.CheckSecret(r.statement)
+	r.warnings.Add(r.verdict.Warnings...)
 	return nil
 }
 
@@ -155,7 +152,8 @@ func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, poli
 		return fmt.Errorf("the request's expiry date %s has passed or is too far away; make a new request", st.Expires)
 	}
 	r.versionExists = st.Version < next.Version
-	return r.noteWaitingRevocations(p, v.Target.Now())
+	r.policy = p
+	return nil
 }
 
 // missingApprovals returns how many more approvers must sign. It fails if a signer is neither a writer nor an approver.
@@ -179,11 +177,15 @@ func (r *request) missingApprovals() (uint64, error) {
 // signAndSend signs the request with each --key, and returns its state. If submit is true, it also saves the request to
 // the request file, if there is one, and sends it to the cluster if it has enough signatures.
 func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) (*report, error) {
+	cleared, err := r.verdict.Clearance()
+	if err != nil {
+		return nil, err
+	}
 	for _, key := range f.keys {
 		if err := f.cluster.OpenAndAnnounceSigning(); err != nil {
 			return nil, err
 		}
-		signature, err := admin.Sign(ctx, f.s, key, []byte(r.write.Statement))
+		signature, err := gate.Sign(ctx, f.s, key, cleared)
 		if err != nil {
 			return nil, err
 		}
@@ -232,18 +234,12 @@ func (f *writeFlags) printReport(out *report, err error) error {
 }
 
 // recordInJournals appends the signed statement, without the ciphertext, to the journals of the signing keys, so that it can
-// be repeated after a recovery. It refuses to record a new value if the journals show that the cluster has lost the
-// revocation of a build from the policy, because that build could read the value.
+// be repeated after a recovery.
 func (f *writeFlags) recordInJournals(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		paths := journal.PathsToWrite(f.s, f.keys...)
 		entry := journal.At(&v.Now, v.Target.Now())
-		p := admin.SaveHistory(ctx, f.s, v, paths, entry, r.statement.Policy)
-		if !r.statement.Delete {
-			if err := admin.CheckDocument(f.s, v, f.keys, p); err != nil {
-				return err
-			}
-		}
+		journal.SaveHistory(f.s, paths, entry, &v.Now, r.policy)
 		entry.Policy = r.statement.Policy
 		entry.Secret = r.write.Statement
 		entry.Signatures = r.write.Signatures
@@ -261,12 +257,14 @@ func (r *request) save(file string) error {
 	return files.Replace(file, append(text, '\n'))
 }
 
-// send submits the request to the cluster. If the cluster refuses it, send records that in the journals.
+// send submits the request to the cluster. It records a refusal in the journals, or else the index in the Raft log, by
+// which a restore can tell that it has lost this write.
 func (f *writeFlags) send(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		_, err := v.Client.WriteSecret(ctx, r.write)
+		stored, err := v.Client.WriteSecret(ctx, r.write)
 		r.entry.Refused = journal.IsRefusal(err)
-		if r.entry.Refused {
+		r.entry.Index = stored.Index
+		if r.entry.Refused || stored.Index > 0 {
 			journal.Append(f.s, journal.Paths(f.keys...), r.entry)
 		}
 		problem, answered := errors.AsType[*api.Problem](err)
@@ -281,20 +279,21 @@ func (f *writeFlags) send(ctx context.Context, r *request) error {
 
 // report describes the state of a request. It is the result of 'put', 'delete' and 'approve'.
 type report struct {
-	Secret    string   `json:"secret"`
-	Policy    api.ID   `json:"policy"`
-	Version   uint64   `json:"version"`
-	Delete    bool     `json:"delete,omitempty"`
-	Format    string   `json:"format,omitempty"`
-	Size      int      `json:"size,omitempty"`
-	Statement api.ID   `json:"statement"` // the hash of the statement
-	Expires   string   `json:"expires"`
-	Signed    []string `json:"signed,omitempty"` // the fingerprints of the signers
-	Done      bool     `json:"done"`
-	Missing   uint64   `json:"missing,omitempty"` // the number of signatures that are still needed
-	File      string   `json:"file,omitempty"`
-	Notes     []string `json:"notes,omitempty"`
-	Next      string   `json:"next"`
+	Secret    string        `json:"secret"`
+	Policy    api.ID        `json:"policy"`
+	Version   uint64        `json:"version"`
+	Delete    bool          `json:"delete,omitempty"`
+	Format    string        `json:"format,omitempty"`
+	Size      int           `json:"size,omitempty"`
+	Statement api.ID        `json:"statement"` // the hash of the statement
+	Expires   string        `json:"expires"`
+	Signed    []string      `json:"signed,omitempty"` // the fingerprints of the signers
+	Done      bool          `json:"done"`
+	Missing   uint64        `json:"missing,omitempty"` // the number of signatures that are still needed
+	File      string        `json:"file,omitempty"`
+	Notes     []string      `json:"notes,omitempty"` // the texts of the warnings
+	Warnings  gate.Warnings `json:"warnings"`
+	Next      string        `json:"next"`
 
 	document *govern.Document
 }
@@ -315,7 +314,8 @@ func (r *request) newReport(file, sameCluster string, missing uint64, done bool)
 		Done:      done,
 		Missing:   missing,
 		File:      file,
-		Notes:     r.notes,
+		Notes:     r.warnings.TextsBeyond(nil),
+		Warnings:  append(gate.Warnings{}, r.warnings...),
 		document:  r.document,
 	}
 	for _, key := range r.signers {
@@ -358,12 +358,16 @@ func (r *report) printText(w, notes io.Writer) {
 		table.Add("signed by", "NOBODY: anybody can make such a request, so compare the statement's hash with its author")
 	}
 	fmt.Fprintf(w, "\n%s\n", r.Next)
-	printNotes(notes, r.Notes)
+	printWarnings(notes, r.Warnings)
 }
 
-func printNotes(w io.Writer, notes []string) {
-	for _, note := range notes {
-		fmt.Fprintf(w, "note: %s\n", cli.Plain(note))
+func printWarnings(w io.Writer, warnings gate.Warnings) {
+	for _, warning := range warnings {
+		label := "warning"
+		if warning.Code == gate.WarnSecretValue {
+			label = "note"
+		}
+		fmt.Fprintf(w, "%s: %s\n", label, cli.Plain(warning.Text))
 	}
 }
 

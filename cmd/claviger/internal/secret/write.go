@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -98,15 +99,18 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 			return err
 		}
 		r.document = document
-		r.notes = notes
-		return r.noteWaitingRevocations(current, v.Target.Now())
+		r.policy = current
+		for _, note := range notes {
+			r.warnings.Add(gate.Warning{Code: gate.WarnSecretValue, Text: note})
+		}
+		return f.passGate(ctx, v, r)
 	})
 	if err != nil {
 		return nil, err
 	}
 	if f.notesFirst {
-		printNotes(f.s.Err, r.notes)
-		r.notes = nil
+		printWarnings(f.s.Err, r.warnings)
+		r.warnings = nil
 	}
 	const submit = true
 	return f.signAndSend(ctx, r, submit)
@@ -267,7 +271,10 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 				return fmt.Errorf("nothing was signed: %s does not match --proposal; read it again, without --key and --proposal", f.out)
 			}
 			err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-				return r.checkAgainstCluster(ctx, v, f.id)
+				if err := r.checkAgainstCluster(ctx, v, f.id); err != nil {
+					return err
+				}
+				return f.passGate(ctx, v, r)
 			})
 			if err != nil {
 				return err

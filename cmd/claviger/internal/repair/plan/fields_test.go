@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -79,7 +80,7 @@ func withBuild(d *govern.Document, build govern.Alternative) *govern.Document {
 	return &wider
 }
 
-// TestRepairKeepsEveryDocumentField fails for a field of govern.Document, at any depth, that sameDocument or mergeChange forgets.
+// TestRepairKeepsEveryDocumentField fails for a field of govern.Document, at any depth, that SameDocument or mergeChange forgets.
 // A repair would otherwise silently drop a lost change of that field.
 func TestRepairKeepsEveryDocumentField(t *testing.T) {
 	original, fields := fullDocument(t)
@@ -102,8 +103,8 @@ func TestRepairKeepsEveryDocumentField(t *testing.T) {
 				return
 			}
 
-			if sameDocument(original, changed) || sameDocument(changed, original) {
-				t.Error("sameDocument does not see a change of this field; add it to govern.Differences")
+			if access.SameDocument(original, changed) || access.SameDocument(changed, original) {
+				t.Error("SameDocument does not see a change of this field")
 			}
 			for when, merged := range map[string]*govern.Document{
 				"lost":                  mergeChange(changed, original, unrelated),

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/kds/api"
@@ -28,6 +29,13 @@ type record struct {
 	inCluster bool             // the cluster's history contains it
 	certain   bool             // it is known to have been applied, with the signatures of a quorum; otherwise it is uncertain
 	before    *govern.Document // the document in force when it was signed
+
+	selected   bool // it is in History.records
+	trimmed    bool // a journal has it as applied, in a part of the history that the cluster has dropped
+	inJournal  bool
+	accepted   bool            // the cluster has accepted a signature, even if it has refused another
+	byHand     bool            // a command other than 'policy apply' has signed it
+	rejectedBy map[string]bool // the keys whose owners have rejected it
 }
 
 // History holds the verified statements of one policy, from the journals and from the cluster.
@@ -47,13 +55,14 @@ type History struct {
 // cluster does not have it.
 func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entry) (*History, error) {
 	h := &History{Policy: p, Exists: p != nil, cluster: c, entries: entries, byID: map[api.ID]*record{}}
+	inJournals := len(entries)
 	if h.Exists {
 		// Treat the cluster's own history like further journal entries.
 		entries = slices.Concat(entries, journal.Entry{Epoch: c.Epoch}.History(c, p))
 	}
-	for _, e := range entries {
+	for i, e := range entries {
 		if e.Policy == id && e.Statement != "" {
-			if err := h.addEntry(e); err != nil {
+			if err := h.addEntry(e, i < inJournals); err != nil {
 				h.Damage = append(h.Damage, err)
 			}
 		}
@@ -76,28 +85,31 @@ func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entr
 }
 
 // addEntry verifies an entry, and merges it into the record of its statement.
-func (h *History) addEntry(e journal.Entry) error {
-	signers, err := e.Signers()
+func (h *History) addEntry(e journal.Entry, inJournal bool) error {
+	v, err := verifyEntry(e)
 	if err != nil {
 		return err
 	}
-	id := govern.Hash([]byte(e.Statement))
-	st, err := govern.Parse([]byte(e.Statement))
 	// A creation names no policy, because its own hash becomes the policy's id.
-	if err != nil || len(signers) == 0 || st.Cluster != h.cluster.ClusterID || cmp.Or(st.Policy, id) != e.Policy {
-		return fmt.Errorf("%s has no signed statement of this policy that this release can read", e.Origin)
+	if v.Cluster != h.cluster.ClusterID || cmp.Or(v.Policy, v.id) != e.Policy {
+		return errNoStatement(e)
 	}
 
-	r := h.byID[id]
+	r := h.byID[v.id]
 	if r == nil {
-		r = &record{Statement: st, id: id, signatures: map[string][]byte{}}
-		h.byID[id] = r
+		r = &record{Statement: v.Statement, id: v.id, signatures: map[string][]byte{}, rejectedBy: map[string]bool{}}
+		h.byID[v.id] = r
 	}
+	r.inJournal = r.inJournal || inJournal
+	r.accepted = r.accepted || e.Index > 0
+	r.byHand = r.byHand || !e.FromFile
 	appliedEarlier := e.Done && e.Epoch < r.entry.Epoch
-	if !r.entry.Done || appliedEarlier {
+	if e.Done && r.entry.Copied && !e.Copied { // the journal that a copy came from may have been edited
+		r.entry = e
+	} else if !r.entry.Done || appliedEarlier {
 		r.replaceEntry(e)
 	}
-	for i, key := range signers {
+	for i, key := range v.signers {
 		r.signatures[string(key.Wire)] = e.Signatures[i]
 	}
 	return nil
@@ -119,6 +131,12 @@ func (r *record) replaceEntry(e journal.Entry) {
 func (h *History) markApplied() (completeFrom uint64) {
 	for _, r := range h.byID {
 		r.parent = h.byID[r.After]
+		// A job that withdraws its proposal may only be running late, so that is no decision against a removal.
+		if rejected := h.byID[r.Proposal]; rejected != nil && r.byHand {
+			for key := range r.signatures {
+				rejected.rejectedBy[key] = true
+			}
+		}
 	}
 	for _, step := range h.Policy.Steps {
 		last := h.byID[govern.Hash([]byte(step.Statement))]
@@ -162,14 +180,16 @@ func (h *History) selectRecords(completeFrom uint64) {
 		case r.inCluster || r.Kind == govern.Create:
 			r.certain = true // the cluster itself checks the signer of a creation
 		case r.Epoch >= h.cluster.Epoch || r.position() < completeFrom:
+			r.trimmed = r.entry.Done && r.position() < completeFrom
 			continue // it was signed after the last recovery, or precedes what the cluster remembers
-		case r.entry.Refused && !r.entry.Done:
+		case r.entry.Refused && !r.entry.Done && !r.accepted:
 			continue
 		default:
 			if keep := h.assessLostRecord(r, all); !keep {
 				continue
 			}
 		}
+		r.selected = true
 		h.records = append(h.records, r)
 		if r.certain {
 			latest = cmp.Or(r.Document, latest)
@@ -295,20 +315,45 @@ func (r *record) correctsRoot() bool {
 	return r.Counter == 1 // version 1 exists from the creation on
 }
 
-// Skipped returns the statements that the owners of these journals have decided not to repeat.
-func Skipped(entries []journal.Entry) map[api.ID]bool {
-	skipped := map[api.ID]bool{}
+// Answers returns the decisions that the owners of these journals have recorded.
+func Answers(entries []journal.Entry) Options {
+	o := Options{Repeat: map[api.ID]bool{}, Skip: map[api.ID]bool{}, Applied: map[api.ID]bool{}}
 	for _, e := range entries {
-		skipped[e.Skip] = !e.Skip.IsZero() // an entry that skips nothing has the zero id, which maps to false
+		if !e.Applied.IsZero() {
+			o.Applied[e.Applied] = true
+			delete(o.Skip, e.Applied)
+		}
+		o.Skip[e.Skip] = !e.Skip.IsZero() // the later answer counts
 	}
-	return skipped
+	return o
 }
+
+// IsUncertainChange reports whether id names a change of the document that may or may not have been applied.
+func (h *History) IsUncertainChange(id api.ID) bool {
+	r := h.byID[id]
+	return r != nil && r.Kind == govern.Change && r.selected && !r.certain
+}
+
+// HasLostChanges reports whether the journals have a change of the document that the cluster may have lost.
+func (h *History) HasLostChanges() bool {
+	return slices.ContainsFunc(h.records, func(r *record) bool { return r.isLost() && r.Kind == govern.Change })
+}
+
+// wasRepairedAfter reports whether a repair has ended since a statement was lost. A retirement can end one too.
+func (h *History) wasRepairedAfter(lost *record) bool {
+	return slices.ContainsFunc(h.records, func(r *record) bool {
+		return r.inCluster && r.Epoch > lost.Epoch && slices.Contains(strings.Fields(r.Holders+" "+r.Gone), LostHolders)
+	})
+}
+
+// WasRecovered reports whether the cluster has had a recovery. Otherwise nothing can have been lost.
+func (h *History) WasRecovered() bool { return h.cluster.Epoch > 1 }
 
 // Names returns the names of the policies in entries, by id. It leaves out creations that were refused or skipped.
 func Names(entries []journal.Entry) map[api.ID]string {
 	names := map[api.ID]string{}
 	done := map[api.ID]bool{}
-	skipped := Skipped(entries)
+	skipped := Answers(entries).Skip
 	for _, e := range entries {
 		if done[e.Policy] || skipped[e.Policy] {
 			continue

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -122,19 +123,15 @@ func (in *intent) applyChange(r *record) {
 	switch {
 	case in.lostChange == nil:
 		in.document = r.Document
-	case sameDocument(r.Document, in.documentForHandovers(r.Epoch)):
+	case access.SameDocument(r.Document, in.documentForHandovers(r.Epoch)):
 		// A repair has signed this document. If it differs from the intended one, it was widened for lost handovers. Such a
 		// document is only temporary, so ignore it.
-		if !sameDocument(r.Document, in.document) {
+		if !access.SameDocument(r.Document, in.document) {
 			return
 		}
 	case in.repeatsOutdatedDocument(r):
 		// Take over only the revocations of r, so that r does not hide those that were signed after the change that it repeats.
-		d := *in.document
-		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), func(a govern.Alternative) bool {
-			return containsDeep(r.before.Allow, a) && !containsDeep(r.Document.Allow, a)
-		})
-		in.document = &d
+		in.document = access.Without(in.document, access.Of(r.before).Beyond(access.Of(r.Document)))
 	default:
 		in.document = mergeChange(in.document, r.before, r.Document)
 	}
@@ -151,10 +148,10 @@ func (in *intent) applyChange(r *record) {
 
 // repeatsOutdatedDocument reports whether the change r restores a lost document, and does not build on the intended one.
 func (in *intent) repeatsOutdatedDocument(r *record) bool {
-	if sameDocument(in.document, r.before) {
+	if access.SameDocument(in.document, r.before) {
 		return false
 	}
-	return slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return sameDocument(d, r.Document) })
+	return slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return access.SameDocument(d, r.Document) })
 }
 
 // overtakesLostChange reports whether the change r was signed after the loss of in.lostChange. If r was lost too, it counts
@@ -166,7 +163,7 @@ func (in *intent) overtakesLostChange(r *record) bool {
 	if !r.isLost() {
 		return true
 	}
-	return r.Epoch > in.lostChange.Epoch && !sameDocument(r.before, in.lastChange.Document)
+	return r.Epoch > in.lostChange.Epoch && !access.SameDocument(r.before, in.lastChange.Document)
 }
 
 // documentForHandovers returns the intended document, widened for the handovers that were lost before the given epoch. It also
@@ -182,17 +179,11 @@ func (in *intent) documentForHandovers(epoch uint64) *govern.Document {
 	return &d
 }
 
-// sameDocument reports whether two documents have the same meaning. govern.Differences can return lines even for equal
-// documents, so the lines for (a, b) are compared with those for (b, b).
-func sameDocument(a, b *govern.Document) bool {
-	return a.Frozen == b.Frozen && slices.Equal(govern.Differences(a, b), govern.Differences(b, b))
-}
-
 // mergeChange applies the change from before to after to the document current, as a three-way merge with before as the
 // common ancestor. With such a merge, a revocation that was signed between the loss and the repair neither hides a lost
 // revocation, nor is undone by the repair.
 func mergeChange(current, before, after *govern.Document) *govern.Document {
-	if sameDocument(current, before) {
+	if access.SameDocument(current, before) {
 		return after
 	}
 
@@ -228,16 +219,22 @@ func mergeValue[T any](current, before, after T) T {
 
 // mergeList is a three-way merge of lists. It returns the union of current and after, without duplicates. It leaves out
 // each item that is in the list before, but that one of the other two lists has removed.
-func mergeList[T any](current, before, after []T) (merged []T) {
+func mergeList[T govern.Alternative | string](current, before, after []T) (merged []T) {
 	for _, item := range slices.Concat(current, after) {
-		removed := containsDeep(before, item) && (!containsDeep(current, item) || !containsDeep(after, item))
-		if !removed && !containsDeep(merged, item) {
+		removed := containsSame(before, item) && (!containsSame(current, item) || !containsSame(after, item))
+		if !removed && !containsSame(merged, item) {
 			merged = append(merged, item)
 		}
 	}
 	return merged
 }
 
-func containsDeep[T any](list []T, item T) bool {
-	return slices.ContainsFunc(list, func(other T) bool { return reflect.DeepEqual(item, other) })
+// containsSame compares entries and keys by their meaning.
+func containsSame[T govern.Alternative | string](list []T, item T) bool {
+	return slices.ContainsFunc(list, func(other T) bool {
+		if key, isKey := any(item).(string); isKey {
+			return access.SameKey(key, any(other).(string))
+		}
+		return access.SameEntry(any(item).(govern.Alternative), any(other).(govern.Alternative))
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -46,7 +47,7 @@ func TestIntendedDocument(t *testing.T) {
 		"a revocation like a lost one": {[]*record{changeRecord(1, "ab", "b"), changeRecord(1, "b", "abc"), changeRecord(2, "ab", "b")}, "bc"},
 		"a way back, after the repair": {[]*record{changeRecord(1, "a", "b"), changeRecord(1, "b", "c"), changeRecord(2, "a", "c"), changeRecord(2, "c", "b")}, "b"},
 	} {
-		if got := foldRecords(c.records).document; !sameDocument(got, documentAllowing(c.want)) {
+		if got := foldRecords(c.records).document; !access.SameDocument(got, documentAllowing(c.want)) {
 			t.Errorf("%s: document = %q, want the builds %q", name, got.Describe(), c.want)
 		}
 	}
@@ -58,7 +59,7 @@ func TestLostHandoverStopsTheChain(t *testing.T) {
 	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 2}, inForce: documentAllowing("a"), records: []*record{
 		changeRecord(1, "a", "b"), signedRecord(1, "b", handover), changeRecord(1, "b", "c"), signedRecord(1, "c", govern.Statement{Kind: govern.RotateKeys, Counter: 2}),
 	}}
-	if p := h.Plan(Options{}); len(p.Steps) != 1 || !sameDocument(p.Document, documentAllowing("bc")) || len(p.Tasks) != 1 || p.Tasks[0].Code != "bb" {
+	if p := h.Plan(Options{}); len(p.Steps) != 1 || !access.SameDocument(p.Document, documentAllowing("bc")) || len(p.Tasks) != 1 || p.Tasks[0].Code != "bb" {
 		t.Fatalf("want the old build allowed and named, and no rotation: %+v", p)
 	}
 	h.records, h.inForce = append(h.records, changeRecord(2, "a", "bc")), documentAllowing("bc")
@@ -68,7 +69,7 @@ func TestLostHandoverStopsTheChain(t *testing.T) {
 	if p := h.Plan(offeredBy("cc")); len(p.Steps) > 0 {
 		t.Errorf("the offer of another build is signed: %+v", p)
 	}
-	if p := h.Plan(offeredBy("bb")); len(p.Steps) != 3 || p.Steps[0].Handover == nil || !sameDocument(p.Steps[1].Document, documentAllowing("c")) || p.Steps[2].Counter != 2 {
+	if p := h.Plan(offeredBy("bb")); len(p.Steps) != 3 || p.Steps[0].Handover == nil || !access.SameDocument(p.Steps[1].Document, documentAllowing("c")) || p.Steps[2].Counter != 2 {
 		t.Errorf("want the handover, the revocation and the rotation: %+v", p)
 	}
 }
@@ -77,7 +78,7 @@ func TestSecondLossKeepsABuildOut(t *testing.T) {
 	first, second := changeRecord(1, "a", "bc"), changeRecord(2, "a", "c")
 	first.id, second.id, second.inCluster = api.ID{1}, api.ID{2}, false
 	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 3}, inForce: documentAllowing("a"), records: []*record{first, second}}
-	if p := h.Plan(Options{}); !sameDocument(p.Document, documentAllowing("c")) || len(p.Questions) != 1 || p.Questions[0].ID != first.id {
+	if p := h.Plan(Options{}); !access.SameDocument(p.Document, documentAllowing("c")) || len(p.Questions) != 1 || p.Questions[0].ID != first.id {
 		t.Errorf("want the last document, and a question about the first: %+v", p)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/state"
@@ -16,9 +17,10 @@ import (
 // Step is a statement to sign.
 type Step struct {
 	govern.Statement
-	ID     api.ID           // the hash of the lost statement that it repeats, or zero
-	Before *govern.Document // the document in force when it is applied
-	Note   string           // an additional explanation for the signer
+	ID       api.ID           // the hash of the lost statement that it repeats, or zero
+	Before   *govern.Document // the document in force when it is applied
+	Note     string           // an additional explanation for the signer
+	Optional bool             // a question that only grants something to a confirmed policy, and needs no answer
 
 	Text       []byte            // set by History.Link
 	Signatures map[string][]byte // by the signer's key
@@ -40,8 +42,13 @@ type Task struct {
 // Options holds the approver's answers, and the information that the cluster shows only to approvers.
 type Options struct {
 	Repeat, Skip map[api.ID]bool
-	Usage        *api.Usage // may be nil
+	Applied      map[api.ID]bool // uncertain changes that the approver has chosen to repeat in an earlier run
+	Usage        *api.Usage      // may be nil
+	Confirmed    bool            // the approvers have confirmed the policy after a loss; the history shows that only after --all-started
 }
+
+// trusts reports whether a statement counts as having been applied.
+func (o Options) trusts(r *record) bool { return r.certain || o.Repeat[r.id] || o.Applied[r.id] }
 
 // Plan lists what is needed to repair a policy.
 type Plan struct {
@@ -58,7 +65,7 @@ func (h *History) Plan(o Options) *Plan {
 	p := h.planWith(o, nil)
 	var questions []Step
 	for _, r := range h.records {
-		decided := r.certain || o.Repeat[r.id] || o.Skip[r.id]
+		decided := o.trusts(r) || o.Skip[r.id]
 		// Ask about r only if the plan that assumes r differs from the plan without it.
 		if decided || reflect.DeepEqual(p, h.planWith(o, r)) {
 			continue
@@ -88,7 +95,7 @@ type planner struct {
 func (h *History) planWith(o Options, assumed *record) *Plan {
 	var records []*record
 	for _, r := range h.records {
-		trusted := r.certain || o.Repeat[r.id] || r == assumed
+		trusted := o.trusts(r) || r == assumed
 		if !r.isLost() || (trusted && !o.Skip[r.id]) {
 			records = append(records, r)
 		}
@@ -258,10 +265,10 @@ func (p *planner) restoreChange(r *record) {
 	// At this stage, every task is a lost handover that waits for its build to be allowed and started.
 	handoversWait := len(p.Tasks) > 0
 	wider := p.intent.documentForHandovers(p.history.cluster.Epoch)
-	if handoversWait && !sameDocument(wider, d) {
+	if handoversWait && !access.SameDocument(wider, d) {
 		d = wider
 		note = noteRevokedBuilds
-	} else if !sameDocument(d, r.Document) {
+	} else if !access.SameDocument(d, r.Document) {
 		note = "this combines the lost changes with those that were signed after the loss"
 	}
 	d, err := d.Normal()
@@ -271,40 +278,47 @@ func (p *planner) restoreChange(r *record) {
 	}
 
 	d = p.limitToRevocations(d)
-	if !sameDocument(p.Document, d) {
+	if !access.SameDocument(p.Document, d) {
 		p.addStep(r, govern.Statement{Kind: govern.Change, Document: d}, note)
 	}
 }
 
-// limitToRevocations handles the case that the document was changed again after a change was lost. The later change may have
-// left a build out on purpose. So unless the approver has chosen to repeat the lost change, only its revocations are applied
-// to the last document, and the rest becomes a question. In all other cases, d is returned unchanged.
+// limitToRevocations handles the cases that the approvers have changed or confirmed the policy after a change was lost. They
+// may have left a build out on purpose. So unless the approver has chosen to repeat the lost change, only its revocations
+// are applied, and the rest becomes a question. In all other cases, d is returned unchanged.
 func (p *planner) limitToRevocations(d *govern.Document) *govern.Document {
-	overtaken := p.intent.overtaken
-	last := p.intent.lastChange.Document
-	if overtaken == nil || p.Repeat[overtaken.id] || sameDocument(last, p.intent.document) {
+	lost := p.intent.overtaken
+	base := p.intent.lastChange.Document
+	reason := "the policy has changed since the loss"
+	confirmed := p.Confirmed || p.history.wasRepairedAfter(p.intent.lostChange)
+	switch {
+	case confirmed && len(access.Of(d).Beyond(access.Of(p.Document))) > 0:
+		lost = cmp.Or(lost, p.intent.lostChange)
+		base = p.Document
+		reason = "the approvers have confirmed the policy"
+	case lost == nil || access.SameDocument(base, p.intent.document):
+		return d
+	}
+	if p.Repeat[lost.id] {
 		return d
 	}
 
-	narrow := *last
-	narrow.Allow = slices.DeleteFunc(slices.Clone(narrow.Allow), func(a govern.Alternative) bool { return !containsDeep(d.Allow, a) })
-	if len(narrow.Allow) == 0 {
-		narrow.Allow = nil
-	}
-	if !sameDocument(&narrow, d) {
+	narrow := access.Narrow(base, d)
+	if !access.SameDocument(narrow, d) {
 		p.Questions = append(p.Questions, Step{
 			Statement: govern.Statement{Kind: govern.Change, Document: d},
-			ID:        overtaken.id,
-			Before:    &narrow,
-			Note:      "the policy has changed since the loss, so this lost change may be outdated; sign the steps before you skip it, to keep its revocations",
+			ID:        lost.id,
+			Before:    narrow,
+			Note:      reason + ", so this lost change may be outdated; sign the steps before you skip it, to keep its revocations",
+			Optional:  confirmed && len(access.Of(narrow).Beyond(access.Of(d))) == 0,
 		})
 	}
-	return &narrow
+	return narrow
 }
 
-// Revokes reports whether a step removes an alternative from the document.
+// Revokes reports whether a step takes anything from a build.
 func (s Step) Revokes() bool {
-	return s.Document != nil && slices.ContainsFunc(s.Before.Allow, func(a govern.Alternative) bool { return !containsDeep(s.Document.Allow, a) })
+	return s.Document != nil && access.Of(s.Before).Beyond(access.Of(s.Document)).Has(access.Build)
 }
 
 // restoreRoots repeats lost rotations, oldest first, so that every key version gets its original root.

@@ -1,4 +1,4 @@
-package admin
+package gate
 
 import (
 	"bytes"
@@ -23,6 +23,8 @@ import (
 // errSSHKeygen reports that a key can only be used through ssh-keygen, which is not installed.
 var errSSHKeygen = errors.New("this key needs ssh-keygen, which is not installed here: install OpenSSH, or write the statement to a file with --out and sign it on another machine")
 
+var errNotCleared = errors.New("internal error: this statement has not been checked, so it was not signed")
+
 // maxSSHKey is the maximum size of an SSH key file, in bytes.
 const maxSSHKey = 32 << 10
 
@@ -40,11 +42,7 @@ func signInProcess(s *cli.Streams, key string, text []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", key, errSSHKeygen)
 	}
-	signature, err := sshsig.Sign(bytes.NewReader(text), signer, sshsig.HashSHA512, govern.Namespace)
-	if err != nil {
-		return nil, err
-	}
-	return signature.Marshal(), nil
+	return SignWith(signer, Clearance{text: text})
 }
 
 // isReformattedKey reports whether a CI system or an editor has saved a private key in a way that ssh-keygen cannot read.
@@ -58,14 +56,43 @@ func isReformattedKey(file string) bool {
 	return !intact && bytes.Contains(text, []byte(label))
 }
 
-// Sign signs a text with the SSH key in a file. It prefers ssh-keygen, which supports agents, security keys and
+// Clearance is the permission to sign one text. The zero value permits nothing.
+type Clearance struct{ text []byte }
+
+// Sign signs a cleared text with the SSH key in a file. It prefers ssh-keygen, which supports agents, security keys and
 // passphrases. It signs in this process if ssh-keygen is not installed, or would not be able to read the key's format.
-func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
-	signature, err := signWithFile(ctx, s, key, text)
+func Sign(ctx context.Context, s *cli.Streams, key string, cleared Clearance) ([]byte, error) {
+	if cleared.text == nil {
+		return nil, errNotCleared
+	}
+	signature, err := signWithFile(ctx, s, key, cleared.text)
 	if err != nil {
-		return nil, Coded(CodeSigningFailed, err)
+		return nil, &Refusal{error: err, Code: CodeSigningFailed}
 	}
 	return signature, nil
+}
+
+// SignWith is like Sign, for a key in memory.
+func SignWith(key ssh.Signer, cleared Clearance) ([]byte, error) {
+	if cleared.text == nil {
+		return nil, errNotCleared
+	}
+	signature, err := sshsig.Sign(bytes.NewReader(cleared.text), key, sshsig.HashSHA512, govern.Namespace)
+	if err != nil {
+		return nil, err
+	}
+	return signature.Marshal(), nil
+}
+
+// SignRead signs a text that changes nothing, such as a read request. It refuses one that needs a Clearance.
+func SignRead(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
+	if st, err := govern.Parse(text); err == nil && st.Kind != govern.Read && st.Kind != govern.ReadAudit {
+		return nil, errNotCleared
+	}
+	if _, err := govern.ParseSecret(text); err == nil {
+		return nil, errNotCleared
+	}
+	return Sign(ctx, s, key, Clearance{text: text})
 }
 
 func signWithFile(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
@@ -107,28 +134,4 @@ func isHexKey(file string) bool {
 	text, _ := textfile.Text(raw)
 	defer clear(text)
 	return hexKey.Match(text)
-}
-
-// publicKeyOf returns the public half of a key file, without asking for a passphrase. It returns false if it cannot tell.
-func publicKeyOf(file string) (govern.Key, bool) {
-	raw := peekAtKey(file)
-	defer clear(raw)
-	text, _ := textfile.Text(raw)
-	defer clear(text)
-
-	var public ssh.PublicKey
-	signer, err := ssh.ParsePrivateKey(text)
-	if err == nil {
-		public = signer.PublicKey()
-	} else if locked, ok := errors.AsType[*ssh.PassphraseMissingError](err); ok {
-		public = locked.PublicKey
-	}
-	if public != nil {
-		key, err := govern.ParseWire(public.Marshal())
-		return key, err == nil
-	}
-	// The key is in an agent, or is a security key.
-	line := peekAtKey(strings.TrimSuffix(file, ".pub") + ".pub")
-	key, err := govern.ParseKey(strings.TrimSpace(string(line)))
-	return key, err == nil
 }

@@ -1,13 +1,13 @@
-package admin
+package gate
 
 import (
 	"cmp"
 	"errors"
-	"reflect"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -54,11 +54,11 @@ type waitingCase struct {
 	waiting, next    govern.Statement
 	rejectedBy       signerList // who has rejected the waiting proposal
 	earlier, signers signerList // who has already signed the next statement, and who signs it now
-	want, wantStrict string     // results of checkOutcome; wantStrict defaults to want
+	want             string     // the result of checkOutcome
 }
 
 // checkOutcome returns "refused", "warned", "listed" or "unaffected".
-func (c waitingCase) checkOutcome(t *testing.T, strictness Strictness) string {
+func (c waitingCase) checkOutcome(t *testing.T) string {
 	t.Helper()
 	proposer := governtest.New(1)
 	creation := signStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: exampleDocument()}, proposer)
@@ -84,16 +84,22 @@ func (c waitingCase) checkOutcome(t *testing.T, strictness Strictness) string {
 		p.Open = append(p.Open, signStatement(t, &c.next, c.earlier...))
 	}
 
-	waiting, err := WaitingOf(p, time.Date(2027, 1, 10, 0, 0, 0, 0, time.UTC))
+	history, err := plan.NewHistory(&api.Cluster{ClusterID: api.ID{1}, Epoch: 1}, id, p, nil)
 	if err != nil {
-		t.Fatalf("read the proposals: %v", err)
+		t.Fatalf("read the history: %v", err)
 	}
 	signed := signStatement(t, &c.next, c.signers...)
-	signers, err := signersOf([]byte(signed.Statement), signed.Signatures)
+	signers, err := SignersOf([]byte(signed.Statement), signed.Signatures)
 	if err != nil {
 		t.Fatalf("verify the signatures: %v", err)
 	}
-	ends, err := waiting.Check(&c.next, signers, strictness)
+	g, err := New(Facts{History: history, Signers: signers, Now: time.Date(2027, 1, 10, 0, 0, 0, 0, time.UTC)})
+	if err != nil {
+		t.Fatalf("read the proposals: %v", err)
+	}
+	verdict := g.Check(Request{Statement: &c.next, Source: FromPerson})
+	ends := verdict.Ends
+	_, err = verdict.Clearance()
 	if _, refused := errors.AsType[*RevocationWaitingError](err); refused {
 		return "refused"
 	}
@@ -134,9 +140,9 @@ func TestWaitingRevocationsAreProtected(t *testing.T) {
 	for _, c := range []waitingCase{
 		{name: "a preview", waiting: revoke, next: rotate, want: "warned"},
 		{name: "the proposer rotates", waiting: revoke, next: rotate, signers: alice, want: "refused"},
-		{name: "another approver proposes", waiting: revoke, next: allow, signers: bob, want: "warned", wantStrict: "refused"},
+		{name: "another approver proposes", waiting: revoke, next: allow, signers: bob, want: "warned"},
 		{name: "the last signature", waiting: revoke, next: allow, earlier: twoOthers, signers: bob, want: "refused"},
-		{name: "repeated signatures", waiting: revoke, next: allow, earlier: twoOthers, signers: twoOthers, want: "warned", wantStrict: "refused"},
+		{name: "repeated signatures", waiting: revoke, next: allow, earlier: twoOthers, signers: twoOthers, want: "warned"},
 		{name: "the signer has rejected it", waiting: revoke, rejectedBy: bob, next: allow, earlier: twoOthers, signers: bob, want: "warned"},
 		{name: "somebody else has rejected it", waiting: revoke, rejectedBy: bob, next: allow, signers: alice, want: "refused"},
 		{name: "its signer is removed", waiting: revoke, next: removeAlice, earlier: twoOthers, signers: bob, want: "warned"},
@@ -158,33 +164,8 @@ func TestWaitingRevocationsAreProtected(t *testing.T) {
 		{name: "it has expired", waiting: expired, next: rotate, signers: alice, want: "unaffected"},
 		{name: "the statement was overtaken", waiting: revoke, next: overtaken, signers: alice, want: "unaffected"},
 	} {
-		if got := c.checkOutcome(t, RefuseEnding); got != c.want {
+		if got := c.checkOutcome(t); got != c.want {
 			t.Errorf("%s: outcome = %s, want %s", c.name, got, c.want)
 		}
-		if got, want := c.checkOutcome(t, RefuseAny), cmp.Or(c.wantStrict, c.want); got != want {
-			t.Errorf("%s: strict outcome = %s, want %s", c.name, got, want)
-		}
-	}
-}
-
-func TestIncludeCopiesOnlyRemovals(t *testing.T) {
-	t.Parallel()
-	waiting := exampleChange(func(d *govern.Document) {
-		d.Allow[0] = enclaveEntry("c")
-		d.Approvers.Keys[0] = governtest.New(6).Text()
-		d.Approvers.Threshold = 1
-		d.Writers[0] = governtest.New(7).Text()
-	})
-	want := exampleDocument()
-	want.Allow = want.Allow[1:]
-	want.Approvers.Keys = want.Approvers.Keys[1:]
-	want.Writers = []string{}
-
-	got := exampleDocument()
-	if _, err := includeRemovals(got, &pendingProposal{Statement: &waiting, old: exampleDocument()}); err != nil {
-		t.Fatalf("include the proposal: %v", err)
-	}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("document = %q, want %q", got.Describe(), want.Describe())
 	}
 }

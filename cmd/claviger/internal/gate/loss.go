@@ -1,10 +1,11 @@
-package admin
+package gate
 
 import (
 	"context"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // unusedKeyName is a key name for which no workload has recorded a version. The cluster reports lost log entries only when
@@ -23,9 +24,9 @@ func OpenLoss(ctx context.Context, v *connect.View, policy api.ID) (api.Loss, er
 	return reply.Loss, connect.Unreached(err)
 }
 
-// awaitsConfirmation reports whether a recovery that lost entries keeps a policy's stores and secrets closed.
-func awaitsConfirmation(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
-	if v.Now.Epoch == 1 {
+// AwaitsConfirmation reports whether a recovery that lost entries keeps a policy's stores and secrets closed.
+func AwaitsConfirmation(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
+	if v.Now.Epoch == 1 || v.Now.Level < state.LevelRegisters { // such a cluster has no confirmations
 		return false, nil
 	}
 	count, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + policy.String()})

@@ -1,15 +1,31 @@
-package admin
+package gate
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
+
+// Ending is a waiting proposal that another statement ends.
+type Ending struct {
+	Kind         govern.Kind `json:"kind"`
+	Statement    string      `json:"statement"` // its hash
+	Says         []string    `json:"says"`
+	Signed       []string    `json:"signed"`
+	DropsRemoval bool        `json:"drops_removal"` // the proposal takes something away that the other statement does not
+}
+
+func (g *Gate) describeEnding(p proposal, dropsRemoval bool) Ending {
+	inForce := g.History.State().Document
+	return Ending{
+		Kind:         p.Kind,
+		Statement:    p.hash.String(),
+		Says:         ExplainStep(p.Statement, inForce),
+		Signed:       KeyNames(p.signers, inForce),
+		DropsRemoval: dropsRemoval,
+	}
+}
 
 // RevocationWaitingError reports that a signature could end proposals that remove a build, an approver or a writer.
 type RevocationWaitingError struct {
@@ -53,11 +69,8 @@ func (e Ending) Describe() []string {
 	return lines
 }
 
-// Warning says what it means that a statement of the given kind ends the proposal. It is empty if no removal is dropped.
-func (e Ending) Warning(by govern.Kind) string {
-	if !e.DropsRemoval {
-		return ""
-	}
+// warning says what it means that a statement of the given kind drops the proposal's removal.
+func (e Ending) warning(by govern.Kind) string {
 	when := "when it is applied, or as soon as the same approver proposes it"
 	if by == govern.ConfirmRegisters {
 		when = "if the same approver proposes it"
@@ -67,38 +80,4 @@ func (e Ending) Warning(by govern.Kind) string {
 		warning += ", and a build that it revokes obtains the new key version"
 	}
 	return warning
-}
-
-// referenceTo returns how a command names a policy: by its name, or by its id if another policy has that name.
-func referenceTo(ctx context.Context, v *connect.View, name string, id api.ID) string {
-	if named, _ := Find(ctx, v, name); named != nil && named.ID != id {
-		return id.String()
-	}
-	return name
-}
-
-// checkWaiting applies Proposals.Check to a plan. It lists the proposals that end, and warns of each removal that is dropped.
-func (p *Plan) checkWaiting(ctx context.Context, v *connect.View, signers []govern.Key) error {
-	if p.Current == nil || len(p.Current.Open) == 0 {
-		return nil
-	}
-	waiting, err := WaitingOf(p.Current, v.Target.Now())
-	if err != nil {
-		return err
-	}
-	ends, err := waiting.Check(p.Parsed, signers, RefuseEnding)
-	if refusal, ok := errors.AsType[*RevocationWaitingError](err); ok {
-		refusal.Policy = referenceTo(ctx, v, p.Name, p.Current.ID)
-		refusal.sameCluster = v.SameCluster
-	}
-	if err != nil {
-		return err
-	}
-	for _, ending := range ends {
-		p.Ends = append(p.Ends, ending)
-		if warning := ending.Warning(p.Parsed.Kind); warning != "" {
-			p.Warnings = append(p.Warnings, warning)
-		}
-	}
-	return nil
 }

@@ -1,0 +1,104 @@
+package access
+
+import (
+	"slices"
+	"strings"
+)
+
+// Removal is a right that a statement takes away, wholly or in part.
+type Removal struct {
+	Right
+	left Rights // all rights after the statement
+}
+
+// TakenAway returns what a change from before to after removes.
+func TakenAway(before, after Rights) (removals []Removal) {
+	for _, r := range before.Beyond(after) {
+		removals = append(removals, Removal{Right: r, left: after})
+	}
+	return removals
+}
+
+// IsRevocation reports whether a build, an approver or a writer loses the right.
+func (r Removal) IsRevocation() bool { return slices.Contains(Holders, r.Kind) }
+
+// IsWhole reports whether the statement leaves no entry for a build. Otherwise it only makes the entry stricter.
+func (r Removal) IsWhole() bool { return !r.left.Lists(r.Entry) }
+
+// UndoneBy reports whether the rights still permit, or permit again, what the removal took away.
+func (r Removal) UndoneBy(rights Rights) bool {
+	return slices.ContainsFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
+}
+
+// BringsBack reports whether adding r to the rights in force would restore a removed right.
+func (r Right) BringsBack(removed Right, inForce Rights) bool {
+	return r.Kind == removed.Kind && r.overlaps(removed, inForce) && !inForce.Covers(r) && !inForce.Covers(removed)
+}
+
+func (r Right) overlaps(removed Right, inForce Rights) bool {
+	switch {
+	case r.covers(removed):
+		return true
+	case r.Kind == Build:
+		return r.IsRevokedCode(removed, inForce) || r.build.relaxesLike(removed.build, inForce)
+	case r.Kind == Threshold || r.Kind == KeyVersions: // every step towards the former value counts
+		return r.name == removed.name
+	}
+	return false
+}
+
+// IsRevokedCode reports whether r is for the same build or image as a removed right, and no entry in force is.
+func (r Right) IsRevokedCode(removed Right, inForce Rights) bool {
+	if r.Kind != Build {
+		return false
+	}
+	for _, isRelated := range []func(*build) bool{removed.build.isSameBuild, removed.build.isSameImage} {
+		if isRelated(r.build) && len(inForce.closestBuilds(isRelated)) == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// relaxesLike reports whether b and a former entry for the same code both lack a condition that this code has now.
+func (b *build) relaxesLike(former *build, inForce Rights) bool {
+	if !b.isSameBuild(former) && !b.isSameImage(former) {
+		return false
+	}
+	peers := inForce.closestBuilds(b.isSameBuild, b.isSameImage)
+	for _, peer := range peers {
+		relaxed := b.looserThan(peer.build)
+		isRelaxedAgain := func(name string) bool {
+			wholeList, _, _ := strings.Cut(name, " ")
+			return slices.Contains(relaxed, name) || slices.Contains(relaxed, wholeList)
+		}
+		if !slices.ContainsFunc(former.looserThan(peer.build), isRelaxedAgain) {
+			return false
+		}
+	}
+	return len(peers) > 0
+}
+
+// Weakens names the requirements in force that a new right relaxes. A further build, signer or name relaxes none.
+func (r Right) Weakens(inForce Rights) (requirements []string) {
+	if r.Kind != Build {
+		isWiderValue := r.Kind != KeyVersions && slices.ContainsFunc(inForce, r.covers)
+		if isWiderValue || r.Kind == Freshness {
+			return []string{string(r.Kind)}
+		}
+		return nil
+	}
+	for _, peer := range inForce.Peers(r.Entry) {
+		stricter := peer.build
+		if !r.build.isSameBuild(stricter) {
+			stricter = stricter.machineOnly()
+		}
+		relaxed := r.build.looserThan(stricter)
+		if len(relaxed) == 0 {
+			return nil // the policy already accepts such machines
+		}
+		requirements = append(requirements, relaxed...)
+	}
+	slices.Sort(requirements)
+	return slices.Compact(requirements)
+}

@@ -1,0 +1,179 @@
+package gate
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// checkReturns warns of each right that the statement brings back or weakens, and refuses a return that nobody asked for.
+func (c *check) checkReturns() {
+	var refused Warnings
+	var undecided api.ID
+	for _, right := range c.gained {
+		returns := false
+		for _, removal := range c.removals {
+			if !right.BringsBack(removal.Right, c.inForce) {
+				continue
+			}
+			returns = true
+			warning := Warning{Code: WarnBringsBack, Text: c.describeReturn(right, removal)}
+			c.Warnings.Add(warning)
+			if c.mayUndo(removal) {
+				continue
+			}
+			refused.Add(warning)
+			if removal.Fate == plan.Uncertain {
+				undecided = removal.ID
+			}
+		}
+		if relaxed := right.Weakens(c.inForce); len(relaxed) > 0 && !returns && c.History.Exists {
+			c.Warnings.Addf(WarnWeakens, "this is WEAKER than the policy in force, in %s: %s", strings.Join(relaxed, ", "), right)
+		}
+	}
+	reasons := refused.TextsBeyond(nil)
+	if c.Source == FromFile && c.kind == govern.Change {
+		reasons = append(reasons, c.revertedSettings()...)
+		if c.wasInForce(c.after.Document) { // no refusal, because reverting a commit is a usual way to revoke a build
+			c.Warnings.Addf(WarnEarlierDocument,
+				"the file equals an earlier version of the policy. Check that your checkout is up to date")
+		}
+	}
+	if len(reasons) > 0 {
+		refusal := refusef(CodeOutdated, refusalsOfReturns[c.Source], c.Reference, strings.Join(reasons, "\n"))
+		refusal.Removal = undecided
+		c.refuse(refusal)
+	}
+}
+
+var refusalsOfReturns = map[Source]string{
+	FromFile: "the file would undo a later change of %s:\n%s\n" +
+		"Update your checkout, or copy the output of 'claviger policy show %[1]s --document' into the file. " +
+		"To undo that change on purpose, use 'claviger policy propose'",
+	FromBuild: "%s has REVOKED this build, so it was not allowed again:\n%s\n" +
+		"Update your checkout. To go back to this build on purpose, use 'claviger guest build' and 'claviger policy allow'",
+	FromJournal: "repeating the lost statements of %s would undo a removal:\n%s",
+}
+
+// mayUndo reports whether somebody has asked for the return of a removed right.
+func (c *check) mayUndo(removal plan.Removal) bool {
+	if c.Source != FromJournal {
+		return c.Source == FromPerson
+	}
+	isOpenQuestion := removal.Fate == plan.Uncertain
+	return removal.Waived || removal.Fate == plan.Unapplied || (c.Chosen && !isOpenQuestion)
+}
+
+func (c *check) describeReturn(right access.Right, removal plan.Removal) string {
+	switch {
+	case right.IsRevokedCode(removal.Right, c.inForce):
+		return "this allows a REVOKED build again, which then also obtains the rotated keys and new secrets: " + right.String()
+	case right.Kind == access.Build:
+		return "this restores an entry that was removed or edited: " + right.String()
+	case right.Kind == access.Approver:
+		return "this makes a REMOVED approver an approver again: " + right.String()
+	case right.Kind == access.Writer:
+		return "this makes a REMOVED writer a writer again: " + right.String()
+	}
+	return fmt.Sprintf("this undoes a restriction of %s: %s", right.Kind, right)
+}
+
+// revertedSettings names the settings that a file narrows to exactly an earlier value. That exposes nothing, but an
+// outdated file would take a key name or a certificate from a running workload.
+func (c *check) revertedSettings() (reasons []string) {
+	for _, removal := range access.TakenAway(c.inForce, c.rights) {
+		hadValue := func(d *govern.Document) bool {
+			return access.Of(d).Only(removal.Kind).Equal(c.rights.Only(removal.Kind))
+		}
+		if !removal.IsRevocation() && slices.ContainsFunc(c.History.Documents(), hadValue) {
+			reasons = append(reasons, fmt.Sprintf("this gives %s an earlier value, without: %s", removal.Kind, removal))
+		}
+	}
+	return reasons
+}
+
+func (g *Gate) wasInForce(d *govern.Document) bool {
+	isSame := func(earlier *govern.Document) bool { return access.SameDocument(earlier, d) }
+	return slices.ContainsFunc(g.History.Documents(), isSame)
+}
+
+// isUnfinished reports whether the signers have reason to believe in a removal that the rights lack. A proposal that only
+// others have signed does not count, so no key can block another.
+func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
+	isBelieved := removal.WasApplied() || len(g.Signers) == 0 || slices.ContainsFunc(g.Signers, removal.IsSignedBy)
+	return removal.Fate != plan.Kept && !removal.Waived && isBelieved && removal.UndoneBy(rights)
+}
+
+// HasUnfinished reports whether the signers' journals have a removal with this hash that is not in force.
+func (g *Gate) HasUnfinished(id api.ID) bool {
+	return slices.ContainsFunc(g.History.Removals(g.Answers, g.Signers, false), func(removal plan.Removal) bool {
+		return removal.ID == id && g.isUnfinished(removal, g.inForce)
+	})
+}
+
+// checkUnfinished handles the removals that have expired, were replaced, or ended with a recovery.
+func (c *check) checkUnfinished() {
+	if c.kind == govern.Reject {
+		return
+	}
+	for _, removal := range c.removals {
+		// Other rules report a removal that is waiting, unless an earlier step of the chain has ended it.
+		isWaiting := c.isWaiting(removal.ID) && (c.Statement == nil || c.isNext())
+		if isWaiting || !c.isUnfinished(removal, c.rights) {
+			continue
+		}
+		problem := fmt.Sprintf("the revocation %.16s is NOT in force, because it has expired, was replaced, "+
+			"or ended with a recovery. The policy still has: %s", removal.ID, removal)
+		if !removal.IsRevocation() {
+			problem = fmt.Sprintf("the restriction of %s in statement %.16s is NOT in force. The policy still permits: %s",
+				removal.Kind, removal.ID, removal)
+		}
+		giveUp := fmt.Sprintf("If you no longer want it: claviger policy reject %s --proposal %s%s --key …",
+			c.Reference, removal.ID, c.SameCluster)
+		c.Warnings.Addf(WarnRemovalUnfinished, "%s. Sign it again. %s", problem, giveUp)
+		if c.createsKeyVersion() && removal.IsRevocation() {
+			refusal := refusef(CodeRevocationUnfinished, "the keys were not rotated: %s\n%s\n%s",
+				problem, c.adviseRevocation(removal), giveUp)
+			refusal.Removal = removal.ID
+			c.refuse(refusal)
+		}
+	}
+}
+
+func (c *check) adviseRevocation(removal plan.Removal) string {
+	argument, ok := buildmatch.RevokeArgument(removal.Entry)
+	if !ok || !removal.IsWhole() {
+		return "Make that change again with 'claviger policy propose', and have it approved first"
+	}
+	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s --key …",
+		c.Reference, remedy.Word(argument), c.SameCluster)
+}
+
+// warnOfRemainingRoles tells those who remove an approver that the same key can still replace secrets.
+func (c *check) warnOfRemainingRoles() {
+	for _, removed := range c.inForce.Only(access.Approver).Beyond(c.rights) {
+		isRemoved := func(writer string) bool { return access.SameKey(writer, removed.Key) }
+		if c.kind == govern.Change && slices.ContainsFunc(c.after.Document.Writers, isRemoved) {
+			c.Warnings.Addf(WarnStillAllowed, "this key is still a writer, and can replace every secret alone: %s", removed)
+		}
+	}
+}
+
+// Returns warns of what a statement brings back or weakens, for a reader who has only the cluster's history.
+func Returns(p *api.Policy, st *govern.Statement) (Warnings, error) {
+	history, err := plan.NewHistory(&api.Cluster{ClusterID: p.ClusterID, Epoch: p.Epoch}, p.ID, p, nil)
+	if err != nil {
+		return nil, err
+	}
+	g := &Gate{Facts: Facts{History: history}, inForce: history.State().Rights()}
+	c := g.newCheck(Request{Statement: st, Source: FromPerson})
+	c.checkReturns()
+	return c.Warnings, nil
+}

@@ -1,0 +1,85 @@
+package policy
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+func TestJobReplacesAndWithdrawsItsOwnProposals(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		const job = applyFolder + " --key alice --json"
+		s.writePolicy("shop", "old", "new", "v2")
+		s.expectExit(0, applyFolder+bothKeys)
+
+		s.writePolicy("shop", "old", "new") // the job of the earlier commit runs late
+		s.expectExit(4, job, `"earlier_document: `)
+		s.writePolicy("shop", "old", "new", "v2", "v3")
+		s.expectExit(4, job, `"discards_removal: `)
+
+		s.writePolicy("shop", "old", "new", "v2") // the release is reverted
+		s.expectExit(0, job, `"proposal_withdrawn: `)
+		s.expectExit(1, "policy approve acme/shop", "no pending statement")
+		s.writePolicy("shop", "old", "new", "v2", "v3")
+		s.expectExit(4, job)
+
+		s.writePolicy("shop", "new", "v2") // a deliberate revocation survives late jobs
+		s.expectExit(4, job)
+		s.writePolicy("shop", "old", "new", "v2")
+		s.expectExit(0, job, `"proposal_waiting: `)
+		s.writePolicy("shop", "old", "new", "v2", "v3")
+		s.expectExit(1, job, "revocation_waiting")
+	})
+}
+
+func TestAllowKeepsTheFirmwareRequirement(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		strict := policyText("shop", "new") + "    tcb: {accept: [UpToDate]}\n"
+		s.writeFile("policies/shop.yaml", strict)
+		s.expectExit(0, applyFolder+bothKeys)
+		s.expectExit(0, "policy allow acme/shop "+buildOf("new")+bothKeys, "already allows")
+		s.expectExit(0, "policy allow acme/shop "+buildOf("next"), "on platforms that are UpToDate")
+
+		s.writePolicy("shop", "next")
+		s.expectExit(4, applyFolder+" --json", `"weakens: `)
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("new")+bothKeys)
+		s.expectExit(0, "policy allow acme/shop "+buildOf("next"), "on platforms that are UpToDate")
+	})
+}
+
+func TestRemovedApproverIsStillAWriter(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		third := governtest.New(3).Text()
+		without := policyText("shop", "old", "new") + fmt.Sprintf("writers: [%q]\n", third)
+		s.writeFile("policies/shop.yaml", strings.Replace(without, "[", fmt.Sprintf("[%q, ", third), 1))
+		s.expectExit(0, applyFolder+bothKeys)
+		s.writeFile("policies/shop.yaml", without)
+		s.expectExit(4, applyFolder+" --key alice --json", `"still_allowed: this key is still a writer`)
+		s.expectExit(0, "policy reject acme/shop --key bob", "STILL WAITING")
+	})
+}
+
+func TestIncompleteJournalIsReported(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		preview := "policy allow acme/shop " + buildOf("next") + " --key alice --dry-run --json"
+		earlier := s.readFile("alice.journal")
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		s.expectExit(0, preview, `"warnings":[]`)
+
+		whole := s.readFile("alice.journal")
+		for _, truncated := range []string{whole[:len(whole)-20], earlier} {
+			s.writeFile("alice.journal", truncated)
+			s.expectExit(0, preview, `"journal_incomplete: `)
+		}
+		s.failOnError(os.Remove("alice.journal"))
+		s.expectExit(0, preview, `"journal_incomplete: `)
+	})
+}

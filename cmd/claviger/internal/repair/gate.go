@@ -1,0 +1,115 @@
+package repair
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// passGate checks each step, and puts it into the report. It returns the steps before the first one that would undo a
+// removal, and adds a task for that decision. Other refusals stop the command when it is about to sign.
+func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, error) {
+	g, err := gate.New(gate.Facts{
+		History:     h,
+		Answers:     c.options,
+		Signers:     gate.PublicKeys(c.keys...),
+		Now:         c.cluster.Now(),
+		Reference:   c.report.reference(),
+		SameCluster: c.cluster.SameCluster(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	for i, step := range steps {
+		decisive := decisiveStep(steps, i)
+		verdict := g.Check(gate.Request{
+			Statement: &step.Statement,
+			Source:    gate.FromJournal,
+			Chain:     steps,
+			Approvals: step.Signatures,
+			Chosen:    c.options.Repeat[decisive.ID] || decisive.ExceedsJournal(), // the latter needs --handover-unsafe
+		})
+		_, err := verdict.Clearance()
+		if refusal, ok := errors.AsType[*gate.Refusal](err); ok {
+			c.report.Tasks = append(c.report.Tasks, c.decisionTask(refusal, decisive))
+			return steps[:i], nil
+		}
+		described := describeSteps([]plan.Step{step})[0]
+		described.Ends = verdict.Ends
+		c.report.Steps = append(c.report.Steps, described)
+		c.report.Warnings.Add(verdict.Warnings...)
+		c.verdicts = append(c.verdicts, verdict)
+	}
+	return steps, nil
+}
+
+// decisiveStep returns steps[i], or for a creation the change that replaces its document.
+func decisiveStep(steps []plan.Step, i int) plan.Step {
+	change := slices.IndexFunc(steps, func(s plan.Step) bool { return s.Kind == govern.Change })
+	if steps[i].Kind == govern.Create && change >= 0 {
+		return steps[change]
+	}
+	return steps[i]
+}
+
+func (c *command) decisionTask(refusal *gate.Refusal, step plan.Step) plan.Task {
+	says := strings.Split(refusal.Error(), "\n")
+	isQuestion := slices.ContainsFunc(c.report.Questions, func(q stepReport) bool { return q.ID == refusal.Removal })
+	switch {
+	case refusal.Removal.IsZero():
+		says = append(says, fmt.Sprintf("to do that on purpose, add --repeat %.*s. Otherwise make the removals of "+
+			"the lost statements with 'claviger policy', and add --skip %.*s", idDigits, step.ID, idDigits, step.ID))
+	case refusal.Code == gate.CodeOutdated || isQuestion:
+		says = append(says, fmt.Sprintf("the removal may have been applied, so the rest of the repair waits for the journal "+
+			"of its last signer, or for your answer: --repeat %.*s keeps the removal, and --skip %.*s gives it up",
+			idDigits, refusal.Removal, idDigits, refusal.Removal))
+	}
+	return plan.Task{ID: cmp.Or(refusal.Removal, step.ID), Kind: "removal", Says: says}
+}
+
+// keepEvidence copies what other journals prove about lost statements, and the signer's answers about them, into the
+// signer's own journals. A grant and its revocation that were both lost leave no other trace of their repair.
+func (c *command) keepEvidence(h *plan.History) {
+	cluster := c.clusterState.ClusterID
+	for _, path := range journal.Paths(c.keys...) {
+		own, _ := journal.Statements(c.s, []string{path}, cluster) // readJournals has reported any damage
+		isDone := map[string]bool{}
+		for _, e := range own {
+			isDone[e.Statement] = isDone[e.Statement] || e.Done
+		}
+		missing := slices.DeleteFunc(h.LostEntries(), func(e journal.Entry) bool {
+			done, known := isDone[e.Statement]
+			return done || (known && !e.Done)
+		})
+		for id, repeated := range c.options.Repeat {
+			if repeated && h.IsUncertainChange(id) {
+				missing = append(missing, journal.Entry{Cluster: cluster, Applied: id})
+			}
+		}
+		journal.Append(c.s, []string{path}, missing...)
+	}
+}
+
+var errNoApprover = errors.New("your key is not an approver")
+
+// explainWhoMustSign is for a key that only a lost change makes an approver. Its journal may be the only one with that change.
+func (c *command) explainWhoMustSign(policy string, steps []plan.Step) error {
+	approvers := steps[slices.IndexFunc(steps, func(s plan.Step) bool { return s.Missing() > 0 })].Before.Approvers
+	cover, err := newCoverage(&approvers, nil)
+	if err != nil {
+		return err
+	}
+	advice := "Write what your journal proves into a file for them, with --out"
+	if c.out != "" {
+		advice = c.handOffAdvice(int(approvers.Threshold))
+	}
+	return fmt.Errorf("nothing was changed: %w of %s.\nThe first step needs %d of these approvers: %s.\n%s",
+		errNoApprover, policy, approvers.Threshold, strings.Join(cover.unreadApprovers(), ", "), advice)
+}
