@@ -11,7 +11,8 @@
 // The hash covers the bytes of the entry, which is an [Entry]. Readers ignore unknown fields, and report lines that have
 // another version. Lines are independent and may repeat, so journals can be concatenated. A command appends one line before
 // a signature leaves the process, and another when it learns the outcome. It also appends any statements from the policy's
-// history that are missing from the journal.
+// history that are missing from the journal. The outcome has the index in the Raft log, if the cluster has accepted the
+// signature. A repair also appends the signer's answers, and copies of lost statements from other journals.
 //
 // The file that 'claviger repair --out' writes is a journal too. One of its entries has no statement; its Says field lists
 // the approvers whose journals were read.
