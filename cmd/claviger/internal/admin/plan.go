@@ -164,8 +164,7 @@ func (s *Session) planFrom(ctx context.Context, source gate.Source, change Chang
 	}
 	s.listLosses(ctx, p)
 	if p.Parsed.Kind == govern.Change && narrowsKeyRules(p.InForce, p.Document) {
-		p.LosesIncomplete = true
-		p.Says = append(p.Says, KeyRulesCaution)
+		p.doubtLosses(KeyRulesCaution)
 	}
 	return p, nil
 }

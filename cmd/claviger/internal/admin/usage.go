@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -179,7 +180,7 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 	}
 	seen, err := s.reader.Usage(ctx, p.Current, p.Document)
 	if err != nil {
-		p.Says = append(p.Says, "cannot list the workloads that lose access: "+err.Error())
+		p.doubtLosses("cannot list the workloads that lose access: " + err.Error())
 		return
 	}
 
@@ -194,11 +195,18 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 		p.Says = append(p.Says, "LOSES access: "+LossText(w))
 	}
 	for _, doubt := range doubts {
-		p.Says = append(p.Says, "more workloads may lose access: "+doubt)
+		p.doubtLosses("more workloads may lose access: " + doubt)
 	}
 	if len(doubts) == 0 && len(p.Loses) == 0 {
 		p.Says = append(p.Says, "no workload that has used this policy since the nodes started loses access")
 	}
+}
+
+// doubtLosses records a reason why p.Loses may be incomplete.
+func (p *Plan) doubtLosses(reason string) {
+	p.LosesIncomplete = true
+	p.Says = append(p.Says, reason)
+	p.warn(gate.Warning{Code: gate.WarnLosesIncomplete, Text: reason})
 }
 
 // LossText describes a workload that loses access. It adds the failed clause, unless the measurements that it shows

@@ -104,6 +104,10 @@ func (r *request) parseDocument(raw []byte) (*govern.Document, error) {
 	if json.Unmarshal(raw, &fields) != nil {
 		return nil, invalidf("a document must be a JSON object")
 	}
+	// The parser refuses empty lists. Generated clients send one for a list that is not set, and this one lifts no restriction.
+	if writers, isList := fields["writers"].([]any); isList && len(writers) == 0 {
+		delete(fields, "writers")
+	}
 	plain, err := json.Marshal(fields)
 	if err != nil {
 		return nil, err

@@ -133,26 +133,7 @@ func (r *request) decodeBody(into any) error {
 	if err := decoder.Decode(into); err != nil {
 		return invalidf("the body is invalid: %.200s", strings.TrimPrefix(strictjson.Explain(text, err).Error(), "json: "))
 	}
-	if plan, isPlan := into.(*planRequest); isPlan {
-		return errors.Join(dropEmptyWriters(plan.Create), dropEmptyWriters(plan.Document))
-	}
 	return nil
-}
-
-// dropEmptyWriters removes an empty list of writers from a document, because the parser refuses empty lists. Generated
-// clients send one for a list that is not set, and it cannot lift a restriction.
-func dropEmptyWriters(document *json.RawMessage) (err error) {
-	var fields map[string]json.RawMessage
-	if document == nil || json.Unmarshal(*document, &fields) != nil {
-		return nil // parseDocument reports a malformed one
-	}
-	var writers []string
-	if json.Unmarshal(fields["writers"], &writers) != nil || len(writers) > 0 {
-		return nil
-	}
-	delete(fields, "writers")
-	*document, err = json.Marshal(fields)
-	return err
 }
 
 // exactlyOne reports whether exactly one of a request's alternatives is given.

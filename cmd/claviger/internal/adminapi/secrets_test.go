@@ -3,10 +3,13 @@ package adminapi
 import (
 	"errors"
 	"net/http"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -83,5 +86,23 @@ func TestEmptyWritersMeanNone(t *testing.T) {
 		plan().wantField("state", "planned").wantField("document.writers", nil)
 		document["keys"] = []string{}
 		plan().wantProblem("400 invalid")
+	})
+}
+
+// A year of 100 writes a day gives a journal of 42 MB. Allocations stand in for time, which a test cannot measure.
+func TestLongJournalDoesNotSlowAWrite(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, 1, func(s *testCluster) {
+		write := func() {
+			s.writer.post(shopPath+"/secrets", `{"name": "db", "value": "hunter2"}`).wantField("name", "db")
+		}
+		short := testing.AllocsPerRun(3, write)
+		lines := slices.Collect(strings.Lines(readOrEmpty("writer.journal")))
+		last := lines[len(lines)-1]
+		year := strings.Join(lines, "") + strings.Repeat(last, 42e6/len(last))
+		panicOnError(os.WriteFile("writer.journal", []byte(year), 0o600))
+		if long := testing.AllocsPerRun(3, write); long > 2*short {
+			s.t.Errorf("a write takes %.0f allocations with a year's journal, and %.0f with a new one", long, short)
+		}
 	})
 }

@@ -21,6 +21,7 @@ const (
 	WarnJournalAhead      = "journal_ahead"
 	WarnJournalIncomplete = "journal_incomplete"
 	WarnHistoryIncomplete = "history_incomplete"
+	WarnLosesIncomplete   = "loses_incomplete"
 	WarnWeakEntry         = "weak_entry"
 	WarnFirmwareMissing   = "firmware_missing"
 	WarnNotIncluded       = "not_included"
