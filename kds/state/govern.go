@@ -244,6 +244,7 @@ func (d *data) checkStatementAcceptable(e *Govern, s *govern.Statement, states [
 // checkDocumentLevel refuses a document with fields that the cluster's feature level does not have yet. Older builds
 // cannot parse such a document and reject it, so this build must reject it too.
 func checkDocumentLevel(doc *govern.Document, level uint64) error {
+	needed := doc.FeatureLevel()
 	switch {
 	case doc.Freshness != "" && level < LevelKeyBound:
 		return fmt.Errorf("%w: freshness needs level %d, the cluster is at %d; update all nodes first",
@@ -257,12 +258,15 @@ func checkDocumentLevel(doc *govern.Document, level uint64) error {
 	case doc.NamesAWS() && level < LevelAWS:
 		return fmt.Errorf("%w: nitro_tpm and nitro need level %d, the cluster is at %d; update all nodes first",
 			ErrLevel, LevelAWS, level)
-	case doc.FeatureLevel() >= LevelAzureDemands && level < LevelAzureDemands:
+	case needed == LevelAzureDemands && level < LevelAzureDemands:
 		return fmt.Errorf("%w: stateless_tpm, bound_report and AMD advisories need level %d, the cluster is at %d; update all nodes first",
 			ErrLevel, LevelAzureDemands, level)
 	case doc.HasSecretsOrCertificates() && level < LevelSecrets:
 		return fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first",
 			ErrLevel, LevelSecrets, level)
+	case level < needed: // so a new field of an alternative needs no case of its own
+		return fmt.Errorf("%w: an entry of allow needs level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, needed, level)
 	}
 	return nil
 }
