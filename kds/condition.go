@@ -50,16 +50,16 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 // policy: Policy.Held returns these versions, and Rules.Above adds them to the rules.
 func (s *Service) rulesOf(p *state.Policy) (*govern.Rules, error) {
 	content := cache.Content{p.InForce.Statement}
-	if r, ok := s.rulesCache.Get(content); ok {
-		return r.Above(p.Held()), nil
+	rules, cached := s.rulesCache.Get(content)
+	if !cached {
+		d, err := p.Document()
+		if err != nil {
+			return nil, err
+		}
+		rules = d.Enforce()
+		s.rulesCache.Put(content, rules)
 	}
-	d, err := p.Document()
-	if err != nil {
-		return nil, err
-	}
-	r := d.Enforce()
-	s.rulesCache.Put(content, r)
-	return r.Above(p.Held()), nil
+	return rules.Above(p.Held()), nil
 }
 
 // checkEvidence returns nil if the evidence satisfies the condition. Otherwise it returns a *policy.Denied.

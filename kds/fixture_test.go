@@ -223,9 +223,17 @@ func (w *world) firstVersion(generation uint64) api.Version {
 	return api.Version{Generation: generation, Counter: 1, GenerationID: w.secrets.GenerationIDs()[generation-1]}
 }
 
-// wantKeyRefused requests a key, and checks that the request fails with code, returns nothing and leaves the transparency log
-// unchanged.
+// wantKeyRefused is like wantKeyRefusedOnce, but asks twice, because the second request is judged from the caches.
 func (w *world) wantKeyRefused(name string, ev api.Evidence, req api.KeyRequest, code api.Code) *api.Problem {
+	w.t.Helper()
+	first := w.wantKeyRefusedOnce(name, ev, req, code)
+	w.wantKeyRefusedOnce(name+", asked again", ev, req, code)
+	return first
+}
+
+// wantKeyRefusedOnce requests a key, and checks that the request fails with code, returns nothing and leaves the
+// transparency log unchanged. Tests that count requests call it directly.
+func (w *world) wantKeyRefusedOnce(name string, ev api.Evidence, req api.KeyRequest, code api.Code) *api.Problem {
 	w.t.Helper()
 	before := w.machine.View().Log
 	reply, err := w.service.Release(w.t.Context(), ev, req)

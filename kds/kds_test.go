@@ -221,14 +221,14 @@ func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	w.service = must[*Service](t)(New(c))
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.mustRelease(ev, newKeyRequest())
-	w.wantKeyRefused("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
+	w.wantKeyRefusedOnce("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
 	if log.Len() != 0 {
 		t.Errorf("a release and a denial are logged: %s", log.String())
 	}
 	w.store.err = errors.New("disk on fire")
-	w.wantKeyRefused("unknown fault", ev, newKeyRequest(), api.CodeInternal)
+	w.wantKeyRefusedOnce("unknown fault", ev, newKeyRequest(), api.CodeInternal)
 	w.machine.Apply(100, []byte("an entry of the future"))
-	w.wantKeyRefused("halted", ev, newKeyRequest(), api.CodeHalted)
+	w.wantKeyRefusedOnce("halted", ev, newKeyRequest(), api.CodeHalted)
 	if got := log.String(); strings.Count(got, "request failed") != 2 || !strings.Contains(got, "disk on fire") || !strings.Contains(got, "index 100") {
 		t.Errorf("logged %s, want two failed requests with their causes", got)
 	}
@@ -368,7 +368,7 @@ func TestMetrics(t *testing.T) {
 	w := newWorld(t)
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.mustRelease(ev, newKeyRequest())
-	w.wantKeyRefused("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
+	w.wantKeyRefusedOnce("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
 	families, err := w.registry.Gather()
 	if err != nil {
 		t.Fatal(err)

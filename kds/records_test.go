@@ -161,7 +161,7 @@ func TestOnlyReleasesAreRepeated(t *testing.T) {
 	lose = maxDecisionAttempts - 1
 	w.mustRelease(ev, newKeyRequest())
 	lose = maxDecisionAttempts
-	w.wantKeyRefused("leaders that keep changing", ev, newKeyRequest(), api.CodeNoQuorum)
+	w.wantKeyRefusedOnce("leaders that keep changing", ev, newKeyRequest(), api.CodeNoQuorum)
 	lose = 1
 	_, err := w.service.Registers(t.Context(), ev, api.RegisterRequest{Constraint: constraint,
 		Steps: []api.RegisterStep{{Kind: api.RegisterSwap, Name: "store", Version: 1, Digest: api.ID{1}}}})

@@ -45,7 +45,7 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 		}
 		return nil
 	}
-	w.wantKeyRefused("collateral moves in every round", ev, newKeyRequest(), api.CodeStale)
+	w.wantKeyRefusedOnce("collateral moves in every round", ev, newKeyRequest(), api.CodeStale)
 	if rounds != maxDecisionAttempts {
 		t.Errorf("%d rounds, want %d", rounds, maxDecisionAttempts)
 	}
