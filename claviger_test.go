@@ -69,6 +69,83 @@ func awaitError(t *testing.T, timeout time.Duration, call func(context.Context) 
 	}
 }
 
+// sealFunc seals order with some additional data.
+type sealFunc func(ctx context.Context, keys *claviger.Keys, additionalData []byte) ([]byte, error)
+
+func sealAtOnce(ctx context.Context, keys *claviger.Keys, additionalData []byte) ([]byte, error) {
+	return keys.Seal(ctx, []byte(order), additionalData)
+}
+
+func sealAsStream(ctx context.Context, keys *claviger.Keys, additionalData []byte) ([]byte, error) {
+	var blob bytes.Buffer
+	w, err := keys.Writer(ctx, &blob, additionalData)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := io.WriteString(w, order); err != nil {
+		return nil, err
+	}
+	err = w.Close()
+	return blob.Bytes(), err
+}
+
+func unsealAsStream(ctx context.Context, keys *claviger.Keys, blob, additionalData []byte) ([]byte, error) {
+	r, err := keys.Reader(ctx, bytes.NewReader(blob), additionalData)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r)
+}
+
+// withSealAndWriter runs a test for both ways to seal, which must make the same checks.
+func withSealAndWriter(t *testing.T, test func(*testing.T, sealFunc)) {
+	t.Run("Seal", func(t *testing.T) { test(t, sealAtOnce) })
+	t.Run("Writer", func(t *testing.T) { test(t, sealAsStream) })
+}
+
+func TestBlobOpensOnlyWithItsAdditionalData(t *testing.T) {
+	t.Parallel()
+	keys := newFixture(t).openKeys(t, "m")
+	withSealAndWriter(t, func(t *testing.T, sealOrder sealFunc) {
+		ctx := t.Context()
+		blob, err := sealOrder(ctx, keys, []byte("row 1"))
+		if err != nil {
+			t.Fatalf("sealing: %v", err)
+		}
+		for name, unseal := range map[string]func(additionalData []byte) ([]byte, error){
+			"Unseal": func(data []byte) ([]byte, error) { return keys.Unseal(ctx, blob, data) },
+			"Reader": func(data []byte) ([]byte, error) { return unsealAsStream(ctx, keys, blob, data) },
+		} {
+			if got, err := unseal([]byte("row 1")); err != nil || string(got) != order {
+				t.Errorf("%s = %q, %v; want %q", name, got, err, order)
+			}
+			_, err := unseal([]byte("row 2"))
+			checkError(t, name+" with other additional data", err, claviger.ErrDamaged, "")
+			_, err = unseal(nil)
+			checkError(t, name+" without additional data", err, claviger.ErrDamaged, "")
+		}
+	})
+}
+
+// A program that has only unsealed holds no lease, so it must read the key versions before it seals. That it has done
+// so shows when it drops a disabled key at once, without waiting for its watcher.
+func TestSealingReadsTheKeyVersionsFirst(t *testing.T) {
+	t.Parallel()
+	withSealAndWriter(t, func(t *testing.T, sealOrder sealFunc) {
+		f := newFixture(t)
+		old := sealText(t, f.openKeys(t, "other"), order)
+		keys := f.openKeys(t, "m")
+		checkOpens(t, keys, old, order)
+		f.policy.Rotate()
+		f.policy.Disable()
+		if _, err := sealOrder(t.Context(), keys, nil); err != nil {
+			t.Fatalf("sealing: %v", err)
+		}
+		_, err := keys.Unseal(t.Context(), old, nil)
+		checkError(t, "a blob of the disabled version", err, claviger.ErrKeyVersion, "")
+	})
+}
+
 func TestOpenExplainsBadArguments(t *testing.T) {
 	t.Parallel()
 	_, err := claviger.Open(t.Context(), embed.FS{}, "orders")
@@ -192,6 +269,28 @@ func TestKeyExplainsBadArguments(t *testing.T) {
 	}
 }
 
+// A library may keep the slice, so neither another caller nor Close may change it.
+func TestKeyBelongsToItsCaller(t *testing.T) {
+	t.Parallel()
+	keys := newFixture(t).openKeys(t, "m")
+	kept, err := keys.Key(t.Context(), "db", 1)
+	if err != nil {
+		t.Fatalf("the first call: %v", err)
+	}
+	want := slices.Clone(kept)
+	other, err := keys.Key(t.Context(), "db", 1)
+	if err != nil {
+		t.Fatalf("the second call: %v", err)
+	}
+	clear(other)
+	if err := keys.Close(); err != nil {
+		t.Fatalf("closing: %v", err)
+	}
+	if !bytes.Equal(kept, want) {
+		t.Errorf("the key has changed from %x to %x", want, kept)
+	}
+}
+
 func TestAppsShareBlobsAndKeys(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -218,6 +317,11 @@ func TestAppsShareBlobsAndKeys(t *testing.T) {
 func TestRevokedBuildStopsSealingAtTheRotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
+	withSealAndWriter(t, checkRevokedBuildStopsSealing)
+}
+
+func checkRevokedBuildStopsSealing(t *testing.T, sealOrder sealFunc) {
+	t.Parallel()
 	f := newFixture(t)
 	keys := f.openKeys(t, "m")
 	sealText(t, keys, order)
@@ -231,13 +335,13 @@ func TestRevokedBuildStopsSealingAtTheRotation(t *testing.T) {
 	rotated := time.Now()
 	err = awaitError(t, time.Minute, func(ctx context.Context) error {
 		late := time.Since(rotated) > time.Second
-		_, err := keys.Seal(ctx, nil, nil)
+		_, err := sealOrder(ctx, keys, nil)
 		if late && err == nil {
 			t.Fatal("the revoked build seals more than a second after the rotation")
 		}
 		return err
 	})
-	checkError(t, "Seal", err, claviger.ErrDenied, "policy denied")
+	checkError(t, "sealing", err, claviger.ErrDenied, "policy denied")
 }
 
 func TestRunningProgramFollowsItsKeyVersions(t *testing.T) {
@@ -268,16 +372,21 @@ func TestRunningProgramFollowsItsKeyVersions(t *testing.T) {
 func TestOutageStopsSealingButNotUnsealing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
+	withSealAndWriter(t, checkOutageStopsSealing)
+}
+
+func checkOutageStopsSealing(t *testing.T, sealOrder sealFunc) {
+	t.Parallel()
 	f := newFixture(t)
 	keys := f.openKeys(t, "m")
 	blob := sealText(t, keys, order)
 	f.site.LoseCluster()
 	err := awaitError(t, 100*time.Millisecond, func(ctx context.Context) error {
-		_, err := keys.Seal(ctx, nil, nil)
+		_, err := sealOrder(ctx, keys, nil)
 		return err
 	})
-	checkError(t, "Seal", err, claviger.ErrUnavailable, "127.0.0.1:")
-	checkError(t, "Seal", err, context.DeadlineExceeded, "")
+	checkError(t, "sealing", err, claviger.ErrUnavailable, "127.0.0.1:")
+	checkError(t, "sealing", err, context.DeadlineExceeded, "")
 
 	impatient := f.site.Machine("impatient")
 	impatient.Setenv("CLAVIGER_WAIT", "1s")
@@ -287,13 +396,13 @@ func TestOutageStopsSealingButNotUnsealing(t *testing.T) {
 
 	waiting := make(chan error)
 	go func() {
-		_, err := keys.Seal(t.Context(), nil, nil)
+		_, err := sealOrder(t.Context(), keys, nil)
 		waiting <- err
 	}()
 	if err := keys.Close(); err != nil {
 		t.Error(err)
 	}
-	checkError(t, "Seal without a deadline", <-waiting, claviger.ErrClosed, "")
+	checkError(t, "sealing without a deadline", <-waiting, claviger.ErrClosed, "")
 }
 
 func TestConcurrentCallsWorkUntilClose(t *testing.T) {

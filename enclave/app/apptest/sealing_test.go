@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -76,7 +77,8 @@ func TestBlobsAndKeysSurviveWithEachKindOfEvidence(t *testing.T) {
 }
 
 // The restored cluster looks as if it had never rotated, so it offers the key that a revoked build knows.
-// Seal and Key must fail until the repair. Old blobs still open, and a blob of the lost version is reported to the approvers.
+// Seal, Writer and Key must fail until the repair.
+// Old blobs still open, and a blob of the lost version is reported to the approvers.
 func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -121,6 +123,9 @@ func checkAwaitsRepair(t *testing.T, keys *claviger.Keys) {
 	t.Helper()
 	if _, err := keys.Seal(t.Context(), nil, nil); !errors.Is(err, claviger.ErrUnconfirmed) {
 		t.Errorf("Seal before the repair: got %v, want ErrUnconfirmed", err)
+	}
+	if _, err := keys.Writer(t.Context(), io.Discard, nil); !errors.Is(err, claviger.ErrUnconfirmed) {
+		t.Errorf("Writer before the repair: got %v, want ErrUnconfirmed", err)
 	}
 	if _, err := keys.Key(t.Context(), "db", 1); !errors.Is(err, claviger.ErrUnconfirmed) {
 		t.Errorf("Key before the repair: got %v, want ErrUnconfirmed", err)
