@@ -36,7 +36,6 @@ func TestEveryRouteNeedsTheTokenAndRefusesBrowsers(t *testing.T) {
 }
 
 func TestBadRequests(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		replacement := s.replacementRequest(documentAllowing("new"))
 		for body, cause := range map[string]string{
@@ -83,7 +82,6 @@ func TestBadRequests(t *testing.T) {
 }
 
 func TestBodiesAsProgramsWriteThem(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		d := documentAllowing("new")
 		d.Policy = "acme/other"
@@ -109,7 +107,6 @@ func TestBodiesAsProgramsWriteThem(t *testing.T) {
 }
 
 func TestSecretsArriveIntactAndReachNoLog(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		var responses strings.Builder
 		put := func(content string) response {

@@ -8,14 +8,12 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 func TestTwoApproversUseEveryRoute(t *testing.T) {
-	testtier.Long(t)
 	succeeded.Clear()
 	withCluster(t, 1, func(s *testCluster) {
 		s.alice.get(openAPIPath).wantField("info.title", "Claviger admin API")
@@ -77,7 +75,6 @@ func checkAttestation(s *testCluster) {
 }
 
 func TestOnlyWhatTheCallerSawIsSigned(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		outdated := s.replacementRequest(documentAllowing("old", "new", "next"))
 		overtaken := s.alice.planChange(outdated)
@@ -104,7 +101,6 @@ func TestOnlyWhatTheCallerSawIsSigned(t *testing.T) {
 }
 
 func TestWaitingRevocationIsKept(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		earlier := s.alice.planChange(rotateRequest)
 		revocation := s.alice.planChange(revokeRequest("old"))
@@ -119,7 +115,6 @@ func TestWaitingRevocationIsKept(t *testing.T) {
 }
 
 func TestTokenCannotTakeOverAPolicy(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		s.planAndApprove(rotateRequest)
 		refusesBobsProposal := func(command string) {
@@ -147,7 +142,6 @@ func TestTokenCannotTakeOverAPolicy(t *testing.T) {
 }
 
 func TestServersWithFewerRights(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		const secret = `{"name": "db", "value": "x"}`
 		readOnly := s.startServer(serveFlags{keys: []string{"alice"}, readOnly: true})

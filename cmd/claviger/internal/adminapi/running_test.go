@@ -9,14 +9,12 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 func TestApprovingAgainRotatesOnce(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		hash := s.alice.planChange(rotateRequest)
 		var callers sync.WaitGroup
@@ -47,7 +45,6 @@ func TestApprovingAgainRotatesOnce(t *testing.T) {
 
 // Each node restarts in turn, as in a rolling update. One of them is the leader, and one is the only node in the cluster file.
 func TestServerOutlivesEveryNode(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 3, func(s *testCluster) {
 		for _, slot := range simcluster.Slots {
 			hash := s.alice.planChange(rotateRequest)
@@ -64,7 +61,6 @@ func TestServerOutlivesEveryNode(t *testing.T) {
 }
 
 func TestRestoreWhileTheServerRuns(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		slots := simcluster.Slots[:1]
 		panicOnError(s.nodes.Kill(slots[0]))
@@ -91,7 +87,6 @@ func TestRestoreWhileTheServerRuns(t *testing.T) {
 }
 
 func TestBrokenJournalWarnsEachCallerAndBlocksNoRevocation(t *testing.T) {
-	testtier.Long(t)
 	withCluster(t, 1, func(s *testCluster) {
 		panicOnError(os.Mkdir("bob.journal", 0o700))
 		for _, image := range []string{"old", "new"} {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
@@ -71,6 +72,7 @@ func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
 }
 
 func TestApplyFindsOldRevocationsInTheJournal(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		images := []string{"new"}
 		for i := range 28 { // these documents exceed the history that the cluster stores

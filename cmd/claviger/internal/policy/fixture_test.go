@@ -24,7 +24,6 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/internal/testing/faulttest"
-	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -66,7 +65,6 @@ func newTestCluster(t testing.TB, slots []string) *testCluster {
 
 // withCluster runs a test in fake time, on one node whose policy acme/shop allows the builds "old" and "new".
 func withCluster(t *testing.T, test func(s *testCluster)) {
-	testtier.Long(t)
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
 	synctest.Test(t, func(t *testing.T) {

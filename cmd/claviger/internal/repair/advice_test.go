@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -54,6 +55,7 @@ func TestErrorOfAnOldPolicysStoreLeadsThroughTheRepair(t *testing.T) {
 }
 
 func TestErrorOfANewPolicysStoreHasTheConfirmation(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(true, func() {})
 		s.proposeAndApprove(s.allowCommand("new"))
@@ -65,6 +67,7 @@ func TestErrorOfANewPolicysStoreHasTheConfirmation(t *testing.T) {
 }
 
 func TestCreationAfterALossPrintsTheConfirmation(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(true, func() {})
 		created := s.mustRun(s.allowCommand("new")+" --key alice", "are blocked")
@@ -84,6 +87,7 @@ func TestCreationAfterALossPrintsTheConfirmation(t *testing.T) {
 }
 
 func TestErrorOfAStoreWithoutAPolicyHasTheConfirmation(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(true, func() {})
 		constraint := sim.App("new").Constraint()

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -25,6 +26,7 @@ func printedRepair(output, key string) string {
 }
 
 func TestAllRepairsFourPoliciesWithSevenCommands(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.setBuilds("acme/a", "old", "new")
 		s.setBuilds("acme/b", "old", "new")
@@ -67,6 +69,7 @@ func TestAllRepairsFourPoliciesWithSevenCommands(t *testing.T) {
 }
 
 func TestAllAsksTheLastSignerBeforeTheUser(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(true, func() { s.proposeAndApprove("key rotate acme/shop") })
@@ -77,6 +80,7 @@ func TestAllAsksTheLastSignerBeforeTheUser(t *testing.T) {
 }
 
 func TestAllContinuesAfterAFailure(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		for _, name := range []string{"acme/a", "acme/b", "acme/c"} {
 			s.setBuilds(name, "new")
@@ -95,6 +99,7 @@ func TestAllContinuesAfterAFailure(t *testing.T) {
 }
 
 func TestAllPassesOnThePoliciesOfOthers(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.setBuilds("acme/a", "new")
 		d := documentAllowing("new")
@@ -108,6 +113,7 @@ func TestAllPassesOnThePoliciesOfOthers(t *testing.T) {
 }
 
 func TestAllRefusesDecisionsAboutOnePolicy(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		for _, flags := range []string{"--move program:db=1", "--without-journal bob", "--handover-unsafe"} {
 			s.expectExit(2, "repair --all --key alice "+flags, "one policy")

@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 func TestFileOfAnotherPolicyCountsAsNoJournal(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		proposeForOneOfTwo := func(name string, builds ...string) string {
 			d := documentAllowing(builds...)
@@ -46,6 +48,7 @@ func documentWithWriter() *govern.Document {
 }
 
 func TestUnreadJournalOfAWriterIsNamed(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(documentWithWriter()))
 		clitest.Write(s.t, "value", "password")
@@ -74,6 +77,7 @@ func TestUnreadJournalOfAWriterIsNamed(t *testing.T) {
 }
 
 func TestRemovedWriterIsNamedOnlyIfItsWritesMayBeLost(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(documentWithWriter()))
 		s.loseChanges(true, func() { s.proposeAndApprove(s.allowCommand("new")) })
@@ -105,6 +109,7 @@ func (s *testCluster) loseSecretOfPipeline() {
 }
 
 func TestPrintedConfirmationKeepsAnEarlierSignersJournals(t *testing.T) {
+	testtier.Long(t)
 	for _, policies := range []string{"acme/shop", "--all"} {
 		withCluster(t, func(s *testCluster) {
 			s.loseSecretOfPipeline()
@@ -125,6 +130,7 @@ func TestPrintedConfirmationKeepsAnEarlierSignersJournals(t *testing.T) {
 }
 
 func TestSurveyPrintsTheJournalsOfEachPolicy(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseSecretOfPipeline()
 		want := "claviger repair " + s.policy.String() + " --journal bob.journal --journal pipeline.journal"

@@ -6,6 +6,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -38,6 +39,7 @@ func changeByMallory(builds ...string) govern.Statement {
 
 // A removed approver forges a journal with changes from the time when she could sign alone. The repair must not repeat them.
 func TestFormerApproverCannotBackdate(t *testing.T) {
+	testtier.Long(t)
 	for _, removed := range []string{"before the recovery", "after the recovery"} {
 		t.Run(removed, func(t *testing.T) {
 			withCluster(t, func(s *testCluster) {
@@ -116,6 +118,7 @@ func TestWithdrawnSignatureMakesNoQuorum(t *testing.T) {
 
 // A journal with an edited epoch and root must not make the repair derive a key version from a different root.
 func TestEditedJournalChoosesNoRoot(t *testing.T) {
+	testtier.Long(t)
 	for _, lost := range []string{"creation", "rotation"} {
 		t.Run(lost, func(t *testing.T) {
 			withCluster(t, func(s *testCluster) {
@@ -139,6 +142,7 @@ func TestEditedJournalChoosesNoRoot(t *testing.T) {
 
 // A forged journal claims that an interrupted repair was changing the root of a version in use. The repair may only raise a question.
 func TestForgedInterruptionChangesNoLiveRoot(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(false, func() {})
 		s.proposeAndApprove(s.allowCommand("new"))

@@ -89,6 +89,7 @@ func TestForgedJournalAllowsNoBuild(t *testing.T) {
 }
 
 func TestUnusableJournalOnlyWarns(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(true, func() {})
@@ -130,6 +131,7 @@ func TestRepairIsInterruptedAtEachRequest(t *testing.T) {
 
 // Two approvers who repair at the same time apply each step once. The one who loses a race is told to run the command again.
 func TestTwoApproversRepairAtOnce(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		checkRepaired := s.losePolicy(true)
 		clitest.Write(s.t, "from-bob", clitest.Read(s.t, "bob.journal"))

@@ -20,6 +20,7 @@ import (
 
 // Two approvers restore a lost policy in three rounds, passing a file between them. With -v, the test prints the transcript.
 func TestTwoApproversRepairALostPolicy(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		checkRepaired := s.losePolicy(true)
 		s.output.Reset()
@@ -44,6 +45,7 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 
 // Alice's journal does not show whether Bob approved her last proposal, so the repair asks her before it repeats that statement.
 func TestProposerIsAskedAboutWhatOthersCompleted(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		checkRepaired := s.losePolicy(false)
 		r := s.runRepair("acme/shop --key alice --dry-run")
@@ -57,6 +59,7 @@ func TestProposerIsAskedAboutWhatOthersCompleted(t *testing.T) {
 }
 
 func TestUnfinishedStatementIsNotRepeated(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() { s.mustRun(s.allowCommand("new", "evil") + " --key alice") })
@@ -73,6 +76,7 @@ func TestUnfinishedStatementIsNotRepeated(t *testing.T) {
 }
 
 func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {
@@ -95,6 +99,7 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 // While a journal has statements that the cluster has lost, most commands demand a repair first. Revoking a build and disabling a
 // version only warn, and the repair keeps both.
 func TestJournalAheadBlocksNoRevocation(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("a", "b", "c"))
 		s.proposeAndApprove("key rotate acme/shop")
@@ -135,6 +140,7 @@ func TestOutdatedJournalAllowsNoRevokedBuild(t *testing.T) {
 
 // If the approvers repeat a lost rotation with 'key rotate', their journals supply its original root, so the keys are the same.
 func TestRotationByHandTakesTheLostRoot(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
@@ -167,6 +173,7 @@ func withoutJournals(run func()) {
 
 // If a lost version was created again with another root, the repair restores the original root only on request.
 func TestOriginalRootIsRestoredOnlyOnRequest(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
@@ -187,6 +194,7 @@ func TestOriginalRootIsRestoredOnlyOnRequest(t *testing.T) {
 }
 
 func TestLostPolicyReturnsAlthoughItsNameIsTaken(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		checkRepaired := s.losePolicy(false)
 		id := s.policy.String()
@@ -211,6 +219,7 @@ func TestLostPolicyReturnsAlthoughItsNameIsTaken(t *testing.T) {
 }
 
 func TestSkippedPolicyFreesItsName(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.losePolicy(true)
 		s.mustRun("repair acme/shop --key alice --skip " + s.policy.String())
@@ -231,6 +240,7 @@ func (s *testCluster) requestHold(build string, request api.HoldRequest) api.Hol
 
 // The repair repeats a lost 'key moved'. It shows version conflicts that allowed builds report, and --move resolves them.
 func TestMovesAndConflicts(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.requestHold("new", api.HoldRequest{Set: &api.Hold{Generation: 1, Counter: 1}})
@@ -292,6 +302,7 @@ func TestLostRepairIsRepaired(t *testing.T) {
 }
 
 func TestLostSecretsAreListed(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		const value = "correct horse battery"
 		clitest.Write(s.t, "value", value)
@@ -317,6 +328,7 @@ func TestLostSecretsAreListed(t *testing.T) {
 }
 
 func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		clitest.Write(s.t, "FILE", "PASSWORD=horse\n")
 		s.proposeAndApprove(s.allowCommand("new"))
@@ -338,6 +350,7 @@ func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
 }
 
 func TestEachLostSecretGetsItsOwnRequestFile(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		clitest.Write(s.t, "FILE", "horse")
 		s.proposeAndApprove(s.allowCommand("new"))
@@ -368,6 +381,7 @@ func TestRequestFilesDifferInMoreThanCase(t *testing.T) {
 }
 
 func TestOperatorsGetTheirCommands(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		lost := []string{"cluster team first --member alice.pub", "cluster team second --member alice.pub --policies 3"}
 		s.loseChanges(true, func() {

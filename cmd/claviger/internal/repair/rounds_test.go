@@ -12,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -34,6 +35,7 @@ func printedCommand(out string) string {
 }
 
 func TestPrintedCommandsFinishTheRepair(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
 		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
@@ -54,6 +56,7 @@ func TestPrintedCommandsFinishTheRepair(t *testing.T) {
 }
 
 func TestConfirmationNeedsEnoughJournals(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.mustRun(s.proposeCommand(twoOfThree("old", "new")) + " --key alice")
 		s.mustRun("key rotate acme/shop --key bob --key mallory")
@@ -75,6 +78,7 @@ func TestConfirmationNeedsEnoughJournals(t *testing.T) {
 }
 
 func TestCopiedJournalCountsForItsOwner(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("new")))
 		s.proposeAndApprove("key rotate acme/shop")
@@ -89,6 +93,7 @@ func TestCopiedJournalCountsForItsOwner(t *testing.T) {
 }
 
 func TestJournalOfALinkedKeyIsFound(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		panicOnError(os.Mkdir(".ssh", 0o700))
 		panicOnError(os.Mkdir("dotfiles", 0o700))
@@ -103,6 +108,7 @@ func TestJournalOfALinkedKeyIsFound(t *testing.T) {
 }
 
 func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
@@ -124,6 +130,7 @@ func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
 }
 
 func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
@@ -132,6 +139,7 @@ func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
 }
 
 func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
@@ -143,6 +151,7 @@ func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
 
 // If a workload does not know which key version its data has, the repair lists the candidates and suggests no --move command.
 func TestGuessedVersionGetsNoCommand(t *testing.T) {
+	testtier.Long(t)
 	first, second := api.Version{Generation: 1, Counter: 1}, api.Version{Generation: 1, Counter: 2}
 	for release, report := range map[string]*api.Wanted{
 		"current": workloadkeys.Candidates{Oldest: first, Newest: second}.Report(),
@@ -168,6 +177,7 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 }
 
 func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		const project = "program:functions/project/0a"
 		request := func(r api.HoldRequest) api.HoldReply {
@@ -195,6 +205,7 @@ func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 }
 
 func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
@@ -214,6 +225,7 @@ func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
 }
 
 func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")
@@ -229,6 +241,7 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 // A 'key enable' after the repair is a new decision. The repair must not mistake it for the repetition of a lost one, and disable the
 // version again.
 func TestRepairDoesNotUndoALaterEnable(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")
@@ -247,6 +260,7 @@ func TestRepairDoesNotUndoALaterEnable(t *testing.T) {
 }
 
 func TestApproverKeyOfSmallOrderIsRefused(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		neutral := append([]byte{1}, bytes.Repeat([]byte{0}, 31)...)
 		wire := ssh.Marshal(struct{ Type, Key string }{ssh.KeyAlgoED25519, string(neutral)})

@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/graminetest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/policy"
 )
@@ -48,6 +49,7 @@ func (s *testCluster) sandboxKey(image sim.Image, flags string) []byte {
 }
 
 func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
+	testtier.Long(t)
 	for flags, image := range map[string]sim.Image{
 		"--pod tdx --key db=k,record=record":       {Kind: enclave.TDX, Name: "kata", InitData: [48]byte{1}},
 		"--gramine --mount-key db=k,record=record": sim.App("ledger"),
@@ -78,6 +80,7 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 
 // A program that names its version needs no move: the repeated rotation and the confirmation are enough.
 func TestNumberedKeyNeedsNoMoveAfterALostRotation(t *testing.T) {
+	testtier.Long(t)
 	const flags = "--gramine --mount-key db=k,version=2,record=record"
 	image := sim.App("ledger")
 	withCluster(t, func(s *testCluster) {

@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 func TestTeamCanBeReadBackBeforeAndAfterALoss(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		alice := strings.Fields(governtest.New(1).Text())[1]
 		bob := strings.Fields(governtest.New(2).Text())[1]

@@ -6,10 +6,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // At a terminal, the repair asks about an uncertain statement. Only the full word "repeat" makes it sign.
 func TestQuestionsAtATerminal(t *testing.T) {
+	testtier.Long(t)
 	keyboard := must(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))
 	defer keyboard.Close()
 	panicOnError(unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0))

@@ -9,6 +9,7 @@ import (
 )
 
 func TestRepairListsTheRevocationThatItEnds(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(true, func() { s.proposeAndApprove("key rotate acme/shop") })
