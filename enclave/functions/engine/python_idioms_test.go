@@ -115,3 +115,16 @@ async def callback(): asyncio.get_running_loop().call_soon(lambda text: int(text
 		}
 	}
 }
+
+// The copy of Expat in CPython gets none of Debian's fixes, so the interpreter must have Debian's own package.
+func TestPythonHasDebiansExpat(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	wantPythonResults(t, `
+import pyexpat, xml.dom.minidom, xml.etree.ElementTree as tree
+at_import = tree.fromstring("<a>1</a>").text`, func() Host { return newHost() }, [][2]string{
+		{`return pyexpat.version_info >= (2, 9, 0)`, `true`},
+		{`return [at_import, tree.fromstring('<a xmlns="n">é&amp;</a>').tag]`, `["1","{n}a"]`},
+		{`return xml.dom.minidom.parseString('<!DOCTYPE a [<!ENTITY e "é">]><a>&e;</a>').lastChild.firstChild.data`, `"é"`},
+	})
+}
