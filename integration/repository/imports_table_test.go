@@ -523,6 +523,7 @@ var importTable = map[string]rule{
 	"cmd/internal/container/logserver":     {may: []string{"cmd/internal/container", "cmd/internal/container/logapi", "kds/govern"}},
 	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/container"}},
 	"deploy":                               {},
+	"deploy/inventory":                     {},
 	"cmd/claviger/internal/dev": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
