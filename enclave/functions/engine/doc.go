@@ -72,7 +72,8 @@
 // blocks Go's scheduler or garbage collector. Long-running host functions check the deadline and yield in the same way.
 // Time that a call spends waiting for a processor or for memory does not count, for up to twice its time limit.
 //
-// Memory: growth of linear memory beyond the limit is refused, and the script gets an "out of memory" exception.
+// Memory: growth of linear memory beyond the limit is refused, and the script gets an "out of memory" exception. Where
+// QuickJS cannot recover from that, as in its compilers, the call ends with ErrMemory (see internal/jsmodule).
 // Limits.Snapshot bounds what a bundle leaves in memory after its evaluation, and a Budget bounds the instances.
 //
 // Stack: QuickJS throws a RangeError when 768 KiB of its 1 MiB stack are used, at a depth of about 2000 calls. It does

@@ -39,6 +39,12 @@ func TestMemorySafety(t *testing.T) {
 	callEachExport(t, loadSafetyCases(t, sharedEngine, "cases.js"))
 }
 
+func TestMemorySafetyWithFrequentCollections(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	callEachExport(t, loadSafetyCases(t, collectingEngine, "cases.js"))
+}
+
 func TestRepresentationsGiveEqualResults(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
