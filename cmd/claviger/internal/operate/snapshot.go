@@ -66,7 +66,8 @@ The nodes keep serving. A management key with the role backup is enough.
 
 The exit code is 0 only for a complete snapshot. The command still writes FILE, says what it lacks, and exits with code 1 if it finds a
 damaged disk, archives that end too early, too few shares, or no quorum.
-So it can save the last running node before a restore.
+So it can save the last running node before a restore. It cannot decrypt the archives, so only a rehearsal proves that the last few
+entries are there.
 
 The command records the snapshot's SHA-256 in DIR, where 'claviger cluster restore' checks it. Commit or share that change.`,
 		Example: "  claviger cluster snapshot production monday.zip",
@@ -134,8 +135,9 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	defer os.RemoveAll(draft)
 
 	if s.spec.HasRelaxedFsync() {
-		s.Streams.Notice("warning: remove 'fsync: relaxed' from cluster.yaml. " +
-			"It has no effect on current nodes, and those up to release 0.12.0 leave writes out of their snapshots")
+		s.Streams.Notice("warning: remove 'fsync: relaxed' from cluster.yaml, and run 'claviger cluster apply'. " +
+			"It has no effect on current nodes, and those up to release 0.12.0 leave writes out of their snapshots. " +
+			restoreWithRelaxedFsync)
 	}
 	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
@@ -176,7 +178,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 		incomplete := fmt.Errorf("%w: %s.\n"+
 			"It may restore nothing. Keep your earlier snapshots, and stop no node that still runs.\n"+
 			"If the nodes run release 0.12.0 or earlier with 'fsync: relaxed', remove that setting, "+
-			"and run 'claviger cluster apply'", snapshot.ErrIncomplete, tooFew)
+			"and run 'claviger cluster apply'. %s", snapshot.ErrIncomplete, tooFew, restoreWithRelaxedFsync)
 		return r, errors.Join(incomplete, sharesErr, problems)
 	case !r.Quorum:
 		noQuorum := fmt.Errorf("the snapshot was written without a quorum: %s.\n"+
@@ -386,3 +388,6 @@ func copyFile(source, dir, name string, limit int64) error {
 	}
 	return clusterspec.Write(dir, name, raw)
 }
+
+// restoreWithRelaxedFsync is needed because a restore no longer assumes a loss once the setting has left cluster.yaml.
+const restoreWithRelaxedFsync = "If you restore before that has finished, pass --accept-lost-entries"
