@@ -119,6 +119,9 @@ func readCircumstances(report string, declaredLoss bool) (circumstances, error) 
 	}
 	dir := folderOfDocument(report)
 	c.declaredLoss = c.declaredLoss || declaredLoss
+	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) { // other tools have a cluster.yaml too
+		return c, nil
+	}
 	spec, err := clusterspec.Read(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil

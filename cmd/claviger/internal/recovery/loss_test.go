@@ -2,6 +2,8 @@ package recovery
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -124,6 +126,20 @@ func TestJournalWritesWithoutAnIndex(t *testing.T) {
 	} {
 		if got := journal.WithoutPosition([]journal.Entry{write, c.other}, 2, c.snapshot); len(got) != c.want {
 			t.Errorf("%s: %d writes are unchecked, want %d", name, len(got), c.want)
+		}
+	}
+}
+
+func TestSpecIsReadOnlyInAClusterFolder(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for _, added := range []string{"cluster.yaml", "cluster.json"} {
+		if err := os.WriteFile(filepath.Join(dir, added), []byte("kind: Cluster\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := readCircumstances(filepath.Join(dir, "Downloads", node.RecoveryReportFile), false)
+		if wantError := added == "cluster.json"; (err != nil) != wantError {
+			t.Errorf("after adding %s: got %v; want an error: %t", added, err, wantError)
 		}
 	}
 }
