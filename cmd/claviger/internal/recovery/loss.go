@@ -23,6 +23,7 @@ type circumstances struct {
 	isDisk       func(*node.ArchiveReport) bool // it comes from a node's disk, and not from an earlier copy
 	declaredLoss bool                           // an operator has declared the disks outdated
 	relaxedFsync bool                           // cluster.yaml has 'fsync: relaxed'
+	lacksRecord  bool                           // isDisk is a guess, because recordFile is not beside the report
 }
 
 // proveNothingLost returns nil only if it has proof that source contains every acknowledged entry. Otherwise the error
@@ -108,7 +109,7 @@ func (c circumstances) isFromNode(a *node.ArchiveReport) bool {
 // readCircumstances returns what the cluster folder around a report knows. If no command has recorded the archives'
 // origin there, the operators have chosen them, and declare backup copies with --accept-lost-entries.
 func readCircumstances(report string, declaredLoss bool) (circumstances, error) {
-	c := circumstances{isDisk: func(a *node.ArchiveReport) bool { return !isSnapshotCopy(a) }}
+	c := circumstances{isDisk: func(a *node.ArchiveReport) bool { return !isSnapshotCopy(a) }, lacksRecord: true}
 	documents := manageapi.Folder(filepath.Dir(report))
 	if documents.Has(recordFile) {
 		var record restoreRecord
@@ -141,6 +142,20 @@ func (r *restoreRecord) circumstances() circumstances {
 // path elements match.
 func (r *restoreRecord) isFromDisk(a *node.ArchiveReport) bool {
 	return slices.ContainsFunc(r.DiskArchives, func(name string) bool { return strings.HasSuffix("/"+a.Path, "/"+name) })
+}
+
+// describeUnknownOrigin warns if uploaded archives have counted as disks, although they may be old copies.
+func (c circumstances) describeUnknownOrigin(report *node.RecoveryReport) []string {
+	hasUploads := slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
+		return strings.Contains("/"+a.Path, "/"+manageapi.CopiesDir+"/")
+	})
+	if !c.lacksRecord || !hasUploads {
+		return nil
+	}
+	return []string{
+		"the archives count as current disks, because no " + recordFile + " beside the report says which are copies",
+		"Get that file from the operator who has started the recovery, or add --accept-lost-entries for copies",
+	}
 }
 
 // describeTruncated lists the archives of an epoch that were not read to their end, whether or not that causes a loss.

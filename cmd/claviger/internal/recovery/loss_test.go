@@ -143,3 +143,19 @@ func TestSpecIsReadOnlyInAClusterFolder(t *testing.T) {
 		}
 	}
 }
+
+func TestReportWithoutItsRecordIsNotChecked(t *testing.T) {
+	t.Parallel()
+	alone, err := readCircumstances(filepath.Join(t.TempDir(), "Downloads", node.RecoveryReportFile), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newLossCase()
+	c.b.Path = "/var/lib/claviger/old/b/server"
+	f := recoverApproveFlags{circumstances: alone, proof: &operatorsProof{}}
+	view := &statementView{Statement: &api.RecoveryStatement{Source: c.a.Source()}}
+	f.decideLoss(&c.report, view)
+	if !strings.Contains(fmt.Sprint(view.NotChecked), recordFile) {
+		t.Errorf("NotChecked = %q, want it to name %s", view.NotChecked, recordFile)
+	}
+}

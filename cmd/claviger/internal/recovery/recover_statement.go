@@ -81,7 +81,7 @@ func (f *recoverApproveFlags) decideLoss(report *node.RecoveryReport, view *stat
 		view.Loss = cli.OneLine(loss.Error())
 		return
 	}
-	view.NotChecked = f.proof.describeUnchecked(source.Epoch)
+	view.NotChecked = append(f.circumstances.describeUnknownOrigin(report), f.proof.describeUnchecked(source.Epoch)...)
 }
 
 // checkKnownLoss makes 'recover approve' ask for a flag if a loss is certain, and not merely assumed. It is not certain
