@@ -5,8 +5,8 @@ set -eu
 # An older commit would propose to revoke the builds that were added since.
 git fetch -q origin refs/heads/main
 if [ "$(git rev-parse HEAD)" != "$(git rev-parse FETCH_HEAD)" ]; then
-	echo "Skipped: this commit is not the head of main."
-	exit 0
+	echo "Skipped: this commit is not the head of main. Make sure that the job of the head runs."
+	exit 1
 fi
 
 # The journal must be beside the key. If it cannot be fetched, the job fails before it signs.

@@ -43,7 +43,7 @@ func checkJobKeepsItsJournalAndOrder(r *pageReader) {
 	r.runCommand("git -C origin.git show ci-journal:ci.journal", "acme/orders")
 	r.runCommand(`test "$(git -C origin.git ls-tree --name-only ci-journal)" = ci.journal`) // and not the key
 	r.runCommand("git commit -q --allow-empty -m later && git push -q origin main && git checkout -q HEAD~")
-	r.runCommand("sh ci-job.sh", "^Skipped")
+	r.runCommand("! sh ci-job.sh", "^Skipped")
 	r.runCommand("git checkout -q main && git -C origin.git branch -m ci-journal lost")
 	r.runCommand("! sh ci-job.sh", "ci-journal")
 	r.runCommand("git -C origin.git branch -m lost ci-journal")

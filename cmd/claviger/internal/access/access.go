@@ -68,6 +68,9 @@ func (r Right) covers(other Right) bool {
 	return r.name == other.name && r.level >= other.level
 }
 
+// Equal reports whether both rights permit the same.
+func (r Right) Equal(other Right) bool { return r.covers(other) && other.covers(r) }
+
 // Rights is a set of rights.
 type Rights []Right
 

@@ -60,6 +60,16 @@ func (r Right) IsRevokedCode(removed Right, inForce Rights) bool {
 	return false
 }
 
+// HasRemovedFirmware reports whether r has the MRTD of a removed right, while the entries in force have only others.
+func (r Right) HasRemovedFirmware(removed Right, inForce Rights) bool {
+	if r.Kind != Build || removed.Kind != Build || r.build.pins["mrtd"] == "" {
+		return false
+	}
+	hasFirmware := func(b *build) bool { return b.pins["mrtd"] == r.build.pins["mrtd"] }
+	peers := inForce.closestBuilds(r.build.isSameTEE)
+	return hasFirmware(removed.build) && len(peers) > 0 && len(peers.closestBuilds(hasFirmware)) == 0
+}
+
 // relaxesLike reports whether b and a former entry for the same code both lack a condition that this code has now.
 func (b *build) relaxesLike(former *build, inForce Rights) bool {
 	if !b.isSameBuild(former) && !b.isSameImage(former) {

@@ -76,8 +76,11 @@ func (s *Session) rejectEnded(ctx context.Context, v *connect.View, p *api.Polic
 		return err
 	}
 	var id api.ID
-	if id.UnmarshalText([]byte(hash)) == nil && g.HasUnfinished(id) {
+	if id.UnmarshalText([]byte(hash)) == nil && len(g.Unfinished(id)) > 0 {
 		result := alreadySo(govern.Reject, p, events, "gives up the removal "+hash+", which is neither in force nor waiting")
+		for _, right := range g.Unfinished(id) {
+			result.plan.Says = append(result.plan.Says, "the policy KEEPS: "+right)
+		}
 		result.plan.GivesUp = id
 		return result
 	}

@@ -255,8 +255,12 @@ func (g *Gate) newCheck(r Request) *check {
 	if changesRights {
 		c.gained = c.rights.Beyond(g.inForce)
 	}
+	var wantsKept func(access.Right) bool
+	if len(c.gained) > 0 {
+		wantsKept = c.concernsGain
+	}
 	if g.History != nil {
-		c.removals = g.History.Removals(g.Answers, g.Signers, len(c.gained) > 0)
+		c.removals = g.History.Removals(g.Answers, g.Signers, wantsKept)
 	}
 	return c
 }

@@ -6,9 +6,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -20,7 +18,7 @@ func (c *check) checkReturns() {
 	for _, right := range c.gained {
 		returns := false
 		for _, removal := range c.removals {
-			if !right.BringsBack(removal.Right, c.inForce) {
+			if !c.bringsBack(right, removal.Right) {
 				continue
 			}
 			returns = true
@@ -34,8 +32,8 @@ func (c *check) checkReturns() {
 				undecided = removal.ID
 			}
 		}
-		if relaxed := right.Weakens(c.inForce); len(relaxed) > 0 && !returns && c.History.Exists {
-			c.Warnings.Addf(WarnWeakens, "this is WEAKER than the policy in force, in %s: %s", strings.Join(relaxed, ", "), right)
+		if !returns && c.History.Exists {
+			c.warnOfWeakening(right)
 		}
 	}
 	reasons := refused.TextsBeyond(nil)
@@ -50,6 +48,34 @@ func (c *check) checkReturns() {
 		refusal := refusef(CodeOutdated, refusalsOfReturns[c.Source], c.Reference, strings.Join(reasons, "\n"))
 		refusal.Removal = undecided
 		c.refuse(refusal)
+	}
+}
+
+// concernsGain reports whether a removed right matters for one that the statement grants.
+func (c *check) concernsGain(removed access.Right) bool {
+	return slices.ContainsFunc(c.gained, func(right access.Right) bool {
+		return c.bringsBack(right, removed) || right.HasRemovedFirmware(removed, c.inForce)
+	})
+}
+
+// bringsBack also counts a part of the removed right, if an earlier document had exactly that part. A repair is exempt,
+// because all that it repeats comes from earlier documents.
+func (c *check) bringsBack(right, removed access.Right) bool {
+	if right.BringsBack(removed, c.inForce) {
+		return true
+	}
+	hadRight := func(d *govern.Document) bool { return slices.ContainsFunc(access.Of(d), right.Equal) }
+	isPart := access.Rights{removed}.Covers(right)
+	return isPart && c.Source != FromJournal && slices.ContainsFunc(c.History.Documents(), hadRight)
+}
+
+func (c *check) warnOfWeakening(right access.Right) {
+	if relaxed := right.Weakens(c.inForce); len(relaxed) > 0 {
+		c.Warnings.Addf(WarnWeakens, "this is WEAKER than the policy in force, in %s: %s", strings.Join(relaxed, ", "), right)
+	}
+	hadFirmware := func(removal plan.Removal) bool { return right.HasRemovedFirmware(removal.Right, c.inForce) }
+	if slices.ContainsFunc(c.removals, hadFirmware) {
+		c.Warnings.Addf(WarnWeakens, "this accepts firmware that was REMOVED from the policy: %s", right)
 	}
 }
 
@@ -102,58 +128,6 @@ func (c *check) revertedSettings() (reasons []string) {
 func (g *Gate) wasInForce(d *govern.Document) bool {
 	isSame := func(earlier *govern.Document) bool { return access.SameDocument(earlier, d) }
 	return slices.ContainsFunc(g.History.Documents(), isSame)
-}
-
-// isUnfinished reports whether the signers have reason to believe in a removal that the rights lack. A proposal that only
-// others have signed does not count, so no key can block another.
-func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
-	isBelieved := removal.WasApplied() || len(g.Signers) == 0 || slices.ContainsFunc(g.Signers, removal.IsSignedBy)
-	return removal.Fate != plan.Kept && !removal.Waived && isBelieved && removal.UndoneBy(rights)
-}
-
-// HasUnfinished reports whether the signers' journals have a removal with this hash that is not in force.
-func (g *Gate) HasUnfinished(id api.ID) bool {
-	return slices.ContainsFunc(g.History.Removals(g.Answers, g.Signers, false), func(removal plan.Removal) bool {
-		return removal.ID == id && g.isUnfinished(removal, g.inForce)
-	})
-}
-
-// checkUnfinished handles the removals that have expired, were replaced, or ended with a recovery.
-func (c *check) checkUnfinished() {
-	if c.kind == govern.Reject {
-		return
-	}
-	for _, removal := range c.removals {
-		// Other rules report a removal that is waiting, unless an earlier step of the chain has ended it.
-		isWaiting := c.isWaiting(removal.ID) && (c.Statement == nil || c.isNext())
-		if isWaiting || !c.isUnfinished(removal, c.rights) {
-			continue
-		}
-		problem := fmt.Sprintf("the revocation %.16s is NOT in force, because it has expired, was replaced, "+
-			"or ended with a recovery. The policy still has: %s", removal.ID, removal)
-		if !removal.IsRevocation() {
-			problem = fmt.Sprintf("the restriction of %s in statement %.16s is NOT in force. The policy still permits: %s",
-				removal.Kind, removal.ID, removal)
-		}
-		giveUp := fmt.Sprintf("If you no longer want it: claviger policy reject %s --proposal %s%s --key …",
-			c.Reference, removal.ID, c.SameCluster)
-		c.Warnings.Addf(WarnRemovalUnfinished, "%s. Sign it again. %s", problem, giveUp)
-		if c.createsKeyVersion() && removal.IsRevocation() {
-			refusal := refusef(CodeRevocationUnfinished, "the keys were not rotated: %s\n%s\n%s",
-				problem, c.adviseRevocation(removal), giveUp)
-			refusal.Removal = removal.ID
-			c.refuse(refusal)
-		}
-	}
-}
-
-func (c *check) adviseRevocation(removal plan.Removal) string {
-	argument, ok := buildmatch.RevokeArgument(removal.Entry)
-	if !ok || !removal.IsWhole() {
-		return "Make that change again with 'claviger policy propose', and have it approved first"
-	}
-	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s --key …",
-		c.Reference, remedy.Word(argument), c.SameCluster)
 }
 
 // warnOfRemainingRoles tells those who remove an approver that the same key can still replace secrets.

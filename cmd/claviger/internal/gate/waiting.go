@@ -151,8 +151,8 @@ func (c *check) isBlockedBy(p proposal) bool {
 	if c.Source == FromJournal && c.inForce.Beyond(c.rights).Has(access.Holders...) {
 		return false
 	}
-	// 3. A job may replace its own release, and what a late job has proposed from an earlier file.
-	if c.Source == FromFile && c.isOwnFile(p) && (c.grantsAnything(p) || c.wasInForce(p.Document)) {
+	// 3. A job may replace what a late job has proposed from an earlier file, because nobody else holds its key.
+	if c.Source == FromFile && c.isOwnFile(p) && c.wasInForce(p.Document) {
 		return false
 	}
 	return slices.ContainsFunc(c.approvingSigners(), func(signer govern.Key) bool {
@@ -168,15 +168,15 @@ func (g *Gate) isOwnFile(p proposal) bool {
 	return p.Kind == govern.Change && g.History.IsFromFile(p.hash) && !slices.ContainsFunc(p.signers, isOther)
 }
 
-func (g *Gate) grantsAnything(p proposal) bool {
-	return len(access.Of(p.Document).Beyond(g.inForce)) > 0
-}
-
 // GrantsFromOwnFiles returns the waiting proposals that the signers have made from a file, and that grant something. If
-// the file now equals the policy, its change was reverted, and their votes should not outlive it.
+// the file now equals the policy, its change was reverted, and their votes should not outlive it. But the job may only be
+// running late, so a proposal that also revokes something is left out.
 func (g *Gate) GrantsFromOwnFiles() (hashes []api.ID) {
 	for _, p := range g.proposals {
-		if !p.Expired(g.Now) && g.isOwnFile(p) && g.grantsAnything(p) {
+		if p.Expired(g.Now) || !g.isOwnFile(p) || slices.ContainsFunc(p.removals, access.Removal.IsRevocation) {
+			continue
+		}
+		if len(access.Of(p.Document).Beyond(g.inForce)) > 0 {
 			hashes = append(hashes, p.hash)
 		}
 	}

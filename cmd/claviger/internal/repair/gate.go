@@ -70,6 +70,9 @@ func (c *command) decisionTask(refusal *gate.Refusal, step plan.Step) plan.Task 
 		says = append(says, fmt.Sprintf("the removal may have been applied, so the rest of the repair waits for the journal "+
 			"of its last signer, or for your answer: --repeat %.*s keeps the removal, and --skip %.*s gives it up",
 			idDigits, refusal.Removal, idDigits, refusal.Removal))
+	default:
+		says = append(says, fmt.Sprintf("if only another approver's journal has it, give it up with --skip %.*s",
+			idDigits, refusal.Removal))
 	}
 	return plan.Task{ID: cmp.Or(refusal.Removal, step.ID), Kind: "removal", Says: says}
 }

@@ -29,6 +29,8 @@ type Removal struct {
 	Fate Fate
 	// Waived means that the signer has given the statement up, or that somebody who knew of it has granted the right again.
 	Waived bool
+	// WasApplied means that the cluster, or a journal with a quorum's signatures, has the statement as applied.
+	WasApplied bool
 
 	record *record
 }
@@ -36,8 +38,8 @@ type Removal struct {
 // IsSignedBy reports whether a key has signed the statement, and has not rejected it since.
 func (r Removal) IsSignedBy(key govern.Key) bool { return r.record.isSupportedBy(string(key.Wire)) }
 
-// WasApplied reports whether a journal or the cluster says that the statement has reached its threshold.
-func (r Removal) WasApplied() bool { return r.record.entry.Done || r.Fate >= Lost }
+// Statement returns the statement that makes the removal.
+func (r Removal) Statement() *govern.Statement { return r.record.Statement }
 
 func (r *record) isSupportedBy(key string) bool {
 	return r.signatures[key] != nil && !r.rejectedBy[key]
@@ -52,8 +54,9 @@ func (h *History) State() access.State {
 }
 
 // Removals returns what the statements in the cluster and in the journals take away, oldest first. It leaves out a removal
-// that a later statement has repeated. The removals that the cluster has kept are the most, so they are optional.
-func (h *History) Removals(o Options, signers []govern.Key, withKept bool) (removals []Removal) {
+// that a later statement has repeated. Each release adds to those that the cluster has kept, so of these it returns only
+// the ones that wantsKept selects, or none if that is nil.
+func (h *History) Removals(o Options, signers []govern.Key, wantsKept func(access.Right) bool) (removals []Removal) {
 	states := map[*record]access.State{}
 	var latest access.State // stands in for a state in a gap of the history
 	for _, r := range h.inOrderOfEffect() {
@@ -66,7 +69,7 @@ func (h *History) Removals(o Options, signers []govern.Key, withKept bool) (remo
 		if fate >= Lost {
 			latest = states[r]
 		}
-		isWanted := (withKept || fate != Kept) && (fate >= Lost || r.isSupported(before.Document))
+		isWanted := (wantsKept != nil || fate != Kept) && (fate >= Lost || r.isSupported(before.Document))
 		if states[r] == before || (!isWanted && len(removals) == 0) {
 			continue
 		}
@@ -76,10 +79,17 @@ func (h *History) Removals(o Options, signers []govern.Key, withKept bool) (remo
 			removals = r.settleEarlier(removals, from, to, signers)
 		}
 		for _, taken := range access.TakenAway(from, to) {
-			if isWanted {
-				waived := o.Skip[r.id] && fate != Kept
-				removals = append(removals, Removal{Removal: taken, ID: r.id, Fate: fate, Waived: waived, record: r})
+			if !isWanted || (fate == Kept && !wantsKept(taken.Right)) {
+				continue
 			}
+			removals = append(removals, Removal{
+				Removal:    taken,
+				ID:         r.id,
+				Fate:       fate,
+				Waived:     o.Skip[r.id] && fate != Kept,
+				WasApplied: fate >= Lost || h.wasApplied(r, r.before),
+				record:     r,
+			})
 		}
 	}
 	return removals
@@ -120,6 +130,9 @@ func (r *record) isSupported(before *govern.Document) bool {
 
 // settleEarlier updates the earlier removals for the applied statement r, which changes the rights from before to after.
 func (r *record) settleEarlier(removals []Removal, before, after access.Rights, signers []govern.Key) []Removal {
+	if len(removals) == 0 {
+		return nil
+	}
 	gained := after.Beyond(before)
 	isOwn := slices.ContainsFunc(signers, func(key govern.Key) bool { return r.isSupportedBy(string(key.Wire)) })
 	for i, earlier := range removals {

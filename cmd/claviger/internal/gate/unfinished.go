@@ -1,0 +1,83 @@
+package gate
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// believes reports whether the signers have reason to believe in a removal. A proposal that only others have signed does
+// not count, so no key can block another.
+func (g *Gate) believes(removal plan.Removal) bool {
+	return removal.WasApplied || len(g.Signers) == 0 || slices.ContainsFunc(g.Signers, removal.IsSignedBy)
+}
+
+func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
+	return removal.Fate != plan.Kept && !removal.Waived && g.believes(removal) && removal.UndoneBy(rights)
+}
+
+// Unfinished describes what a statement in the signers' journals takes away, as far as the policy still has it.
+func (g *Gate) Unfinished(id api.ID) (rights []string) {
+	for _, removal := range g.History.Removals(g.Answers, g.Signers, nil) {
+		if removal.ID == id && g.isUnfinished(removal, g.inForce) {
+			rights = append(rights, removal.String())
+		}
+	}
+	return rights
+}
+
+// checkUnfinished handles the removals that have expired, were replaced, or ended with a recovery.
+func (c *check) checkUnfinished() {
+	if c.kind == govern.Reject {
+		return
+	}
+	for _, removal := range c.removals {
+		// Other rules report a removal that is waiting, unless an earlier step of the chain has ended it.
+		isWaiting := c.isWaiting(removal.ID) && (c.Statement == nil || c.isNext())
+		if isWaiting || !c.isUnfinished(removal, c.rights) {
+			continue
+		}
+		problem := fmt.Sprintf("the revocation %.16s is NOT in force, because it has expired, was replaced, "+
+			"or ended with a recovery. The policy still has: %s", removal.ID, removal)
+		if !removal.IsRevocation() {
+			problem = fmt.Sprintf("the restriction of %s in statement %.16s is NOT in force. The policy still permits: %s",
+				removal.Kind, removal.ID, removal)
+		}
+		giveUp := fmt.Sprintf("If you no longer want it: claviger policy reject %s --proposal %s%s --key …",
+			c.Reference, removal.ID, c.SameCluster)
+		c.Warnings.Addf(WarnRemovalUnfinished, "%s. Sign it again. %s", problem, giveUp)
+		if c.createsKeyVersion() && removal.IsRevocation() && c.refusal == nil {
+			for _, other := range c.Unfinished(removal.ID) {
+				if other != removal.String() {
+					problem += "\nThe same statement also removes: " + other
+				}
+			}
+			refusal := refusef(CodeRevocationUnfinished, "the keys were not rotated: %s\n%s\n%s",
+				problem, c.adviseRevocation(removal), giveUp)
+			refusal.Removal = removal.ID
+			c.refuse(refusal)
+		}
+	}
+}
+
+func (c *check) adviseRevocation(removal plan.Removal) string {
+	// The cluster refuses a statement that was rejected or replaced, so the new one must differ from it.
+	expires := ""
+	if st := removal.Statement(); st.After == c.History.Policy.Last && st.Epoch == c.History.Policy.Epoch && !st.Expired(c.Now) {
+		day, _ := time.Parse(time.DateOnly, st.Expires) // the statement has been parsed
+		expires = " --expires " + day.AddDate(0, 0, 1).Format(time.DateOnly)
+	}
+	argument, ok := buildmatch.RevokeArgument(removal.Entry)
+	if !ok || !removal.IsWhole() {
+		return "Make that change again with 'claviger policy propose" + expires + "', and have it approved first"
+	}
+	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s%s --key …",
+		c.Reference, remedy.Word(argument), expires, c.SameCluster)
+}
