@@ -21,6 +21,9 @@ const (
 
 var zeros [maxZeros]byte
 
+// MaxZeros returns how many zeros can follow content of the given length. A small file stays small.
+func MaxZeros(length int64) int64 { return min(length/2, maxZeros) }
+
 // Writer appends to a file that is empty at first. The content should be ciphertext, which cannot imitate the marker.
 type Writer struct {
 	*os.File
@@ -43,8 +46,8 @@ func (w *Writer) Append(p []byte) error {
 		return nil
 	}
 	w.size = end
-	ahead := min(w.length/2, maxZeros) // a small file stays small
-	if ahead >= 4*int64(len(p)) {      // otherwise the zeros would save too few flushes
+	ahead := MaxZeros(w.length)
+	if ahead >= 4*int64(len(p)) { // otherwise the zeros would save too few flushes
 		n, _ := w.WriteAt(zeros[:ahead], end) // without them, as on a full disk, syncs are only slower
 		w.size += int64(n)
 	}

@@ -15,6 +15,7 @@ import (
 const (
 	prefixSize = 4                        // of a record's length
 	minFrame   = prefixSize + 40          // an encrypted record has at least a nonce and a tag
+	pageSize   = 4096                     // a file can grow before the data of its last page is written
 	maxWrite   = 2*bufferSize + MaxRecord // above a full buffer, the record that has filled it, and padding
 )
 
@@ -86,14 +87,21 @@ func isLastWrite(rest []byte, offset int64) bool {
 		return true
 	}
 
-	// 2. Nothing but zeros may follow the broken record, apart from less than another record, such as a marker.
-	written := len(bytes.TrimRight(rest, "\x00"))
+	// 2. Nothing but zeros may follow the broken record, apart from less than another record, such as a marker. If there
+	// are more of them than padding explains, they may have replaced records.
+	written := int64(len(bytes.TrimRight(rest, "\x00")))
+	recordEnd := written
+	if written >= minFrame {
+		recordEnd = prefixSize + int64(binary.BigEndian.Uint32(rest))
+	}
+	if recordEnd > prefixSize+MaxRecord || written >= recordEnd+minFrame {
+		return false
+	}
+	if int64(len(rest)) > recordEnd+padded.MaxZeros(offset+recordEnd)+pageSize {
+		return false
+	}
 	if written < minFrame {
 		return true
-	}
-	length := int64(binary.BigEndian.Uint32(rest))
-	if length > MaxRecord || int64(written) >= prefixSize+length+minFrame {
-		return false
 	}
 
 	// 3. A damaged length may span later records. The last of them then ends exactly where the segment does.

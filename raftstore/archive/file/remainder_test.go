@@ -43,6 +43,7 @@ func TestRemainderTellsDamageFromATornWrite(t *testing.T) {
 		"zeros in place of a length":    {slices.Concat(make([]byte, 512), frame[512:], frame), nil, false},
 		"a length that spans a record":  {slices.Concat(longer, frame), nil, false},
 		"more zeros than a write has":   {make([]byte, maxWrite+1), nil, false},
+		"more zeros than padding has":   {slices.Concat(frame[:700], make([]byte, 9000)), nil, false},
 		"half a record, then a segment": {frame[:700], []byte{}, false},
 	} {
 		got, err := ReadRemainder(writeSegments(t, frame, slices.Concat(frame, c.rest), c.nextSegment), 2)
