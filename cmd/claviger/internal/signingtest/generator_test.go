@@ -24,7 +24,7 @@ var activities = []struct {
 	weight int
 	draw   func(*generator) string
 }{
-	{8, func(g *generator) string { return "allow build=" + g.drawBuild(false) + g.drawSigning() }},
+	{12, func(g *generator) string { return "allow build=" + g.drawBuild(false) + g.drawSigning() }},
 	{10, func(g *generator) string { return "revoke build=" + g.drawBuild(true) + g.drawSigning() }},
 	{8, func(g *generator) string { return g.oneOf("propose", "apply") + g.drawEdit() + g.drawSigning() }},
 	{10, (*generator).drawOldFile},
@@ -59,7 +59,7 @@ func generate(w *world, seed uint64) {
 		g.playRepair()
 	}
 	g.playActivities(max(1, 7-len(w.played)))
-	g.playLine(g.maybe(70, g.drawOldFile()))
+	g.playLine(g.drawOldFile())
 	g.playLine(g.maybe(50, g.drawExpiry()))
 	g.playLine("settle" + g.drawRepairOptions())
 }
@@ -85,7 +85,7 @@ func (g *generator) playActivities(count int) {
 			g.playLine(line)
 			count--
 			if strings.HasPrefix(line, "allow") { // the new build may turn out to be flawed
-				g.playLine(g.maybe(30, "revoke build="+g.touched+g.drawSigning()))
+				g.playLine(g.maybe(50, "revoke build="+g.touched+g.drawSigning()))
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func (g *generator) playRepair() {
 		g.playLine("repair" + round + g.drawSigners(0) + g.maybe(50, " all") + g.maybe(20, g.drawJournals()))
 		g.playLine(g.maybe(30, g.drawFollowing()))
 	}
-	g.playLine(g.maybe(70, "recover"+g.drawSigners(g.IntN(2))+g.drawRepairOptions()))
+	g.playLine(g.maybe(85, "recover"+g.drawSigners(g.IntN(2))+g.drawRepairOptions()))
 }
 
 func (g *generator) oneOf(choices ...string) string {
@@ -179,14 +179,20 @@ func (g *generator) drawEdit() string {
 	return g.oneOf(" freshness=key", " freshness=channel", " keys="+g.someOf(keyRuleNames, 1+g.IntN(2)))
 }
 
-// drawOldFile submits an earlier commit, and prefers those that permit more than the policy does.
+// drawOldFile submits an earlier commit, and prefers those that permit more than the policy does, or than the cluster
+// remembers.
 func (g *generator) drawOldFile() string {
+	var remembered []right
+	for _, st := range g.model.history {
+		remembered = append(remembered, st.adds...)
+	}
 	var choices []string
 	for _, name := range slices.Sorted(maps.Keys(g.world.commits)) {
 		old := g.model.current
 		old.document = g.world.commits[name]
 		if old.text() != g.model.current.text() {
 			lots := 1 + 2*len(without(old.rights(), g.model.current.rights()))
+			lots += 10 * len(without(old.rights(), remembered))
 			choices = append(choices, slices.Repeat([]string{name}, lots)...)
 		}
 	}
