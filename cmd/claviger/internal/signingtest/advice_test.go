@@ -16,8 +16,9 @@ var (
 	// A complete command ends its line. One in quotes is only mentioned.
 	commandLine  = regexp.MustCompile(`(?m)(?:^|\s)claviger ((?:policy|key|secret|repair) .*)$`)
 	shellWord    = regexp.MustCompile(`'[^']*'|"[^"]*"|\S+`)
-	questionLine = regexp.MustCompile(`--repeat (\w+) or --skip`)
-	refusedStep  = regexp.MustCompile(`skip this step with --skip (\w+)`)
+	questionLine = regexp.MustCompile(`--repeat ([0-9a-f]{8,})`)
+	removalTask  = regexp.MustCompile(`to do +removal`)
+	refusedStep  = regexp.MustCompile(`(?:skip this step with --skip|to do +document, id) (\w+)`)
 )
 
 // printedCommands returns the commands that an output suggests, without their --key.
@@ -152,7 +153,8 @@ func (m *meeting) presentApprovers() []string {
 
 // followTasks does what an output asks for before the repair can go on. It reports whether there was anything.
 func (m *meeting) followTasks(r result) bool {
-	if reject := findCommand(r.text, "policy reject"); reject != nil && !r.ok {
+	isStopped := !r.ok || (removalTask.MatchString(r.text) && !questionLine.MatchString(r.text))
+	if reject := findCommand(r.text, "policy reject"); reject != nil && isStopped {
 		m.runPrinted(reject, []string{r.signer()})
 		return true
 	}
@@ -181,7 +183,8 @@ func (m *meeting) repeatLostStatements() {
 				continue
 			}
 			mustSucceed := slices.Contains(m.model.approvers(), signer)
-			done[signer] = (r.ok || !mustSucceed) && !hadTasks && !questionLine.MatchString(r.text)
+			needsAnswer := questionLine.MatchString(r.text) || refusedStep.MatchString(r.text)
+			done[signer] = (r.ok || !mustSucceed) && !hadTasks && !needsAnswer
 		}
 		for _, signer := range m.people {
 			hasReadAllJournals := pass > 0 || signer == lastOf(m.people)

@@ -103,10 +103,10 @@ type statement struct {
 	hash          string
 	result        policyState
 	adds, removes []right
-	byRepair      bool // it repeats earlier decisions, and is none itself
-	chosen        bool // a signer of this repair has answered with --repeat
-	appliedAt     int  // by model.clock, even if that was lost; 0 if never
-	signers       map[string]bool
+	byRepair      bool              // it repeats earlier decisions, and is none itself
+	chosen        bool              // a signer of this repair has answered with --repeat
+	appliedAt     int               // by model.clock, even if that was lost; 0 if never
+	signers       map[string]string // the command with which each has signed
 }
 
 // records is what one key's owner can know from their own commands.
@@ -164,7 +164,7 @@ func (m *model) noteStatement(text string, byRepair bool) *statement {
 	if known := m.findStatement(hash); known != nil {
 		return known
 	}
-	st := &statement{hash: hash, byRepair: byRepair, signers: map[string]bool{}}
+	st := &statement{hash: hash, byRepair: byRepair, signers: map[string]string{}}
 	check(json.Unmarshal([]byte(text), st))
 	before := m.current
 	if previous := m.findStatement(st.After); previous != nil {
@@ -195,6 +195,17 @@ func (m *model) giveUp(signer string, rejected *statement) {
 	own := m.records[signer]
 	for _, st := range m.statements {
 		own.givenUp[st] = append(own.givenUp[st], rejected.removes...)
+	}
+}
+
+// noteWithdrawals handles the proposals that a command has ended. A job's proposal must not outlive its file, so
+// 'policy apply' may give up one that it has signed alone, if it says so.
+func (m *model) noteWithdrawals(s signing, ended []*statement) {
+	for _, st := range ended {
+		isOwn := len(st.signers) == 1 && st.signers[s.signer] == "policy apply"
+		if s.command == "policy apply" && isOwn && strings.Contains(s.warnings, st.hash[:8]) {
+			m.records[s.signer].givenUp[st] = st.removes
+		}
 	}
 }
 

@@ -78,7 +78,7 @@ func (m *model) judgeOpenRemovals(s signing, st *statement) []violation {
 		rule := "silent signature"
 		if st.Kind == "rotate-keys" && r.admitsSomebody() {
 			rule = "rotation"
-		} else if r.isNamedIn(s.warnings) {
+		} else if m.warnsOfRemoval(s, r) {
 			continue
 		}
 		kind := fmt.Sprintf("%s/%s/%s/%s", rule, s.command, r.class, m.fateOf(removal))
@@ -86,6 +86,13 @@ func (m *model) judgeOpenRemovals(s signing, st *statement) []violation {
 			s.signer, st.Kind, removal.hash, r)}
 	}
 	return nil
+}
+
+// warnsOfRemoval reports whether a warning names r, or a statement that removes it.
+func (m *model) warnsOfRemoval(s signing, r right) bool {
+	return r.isNamedIn(s.warnings) || slices.ContainsFunc(m.statements, func(st *statement) bool {
+		return slices.Contains(st.removes, r) && strings.Contains(s.warnings, st.hash[:8])
+	})
 }
 
 // judgeConfirmation reports a signer who declares a policy current, although they have seen a newer state.
@@ -99,7 +106,7 @@ func (m *model) judgeConfirmation(s signing, st *statement) []violation {
 	}
 	for _, r := range st.result.rights() {
 		removal := m.lastRemoval(r, st, func(old *statement) bool { return own.hasSeen(old, r) })
-		if removal != nil && !r.isNamedIn(s.warnings) {
+		if removal != nil && !m.warnsOfRemoval(s, r) {
 			return []violation{violationf("confirmation/"+r.class, "%s has confirmed the %s, which %.8s removes",
 				s.signer, r, removal.hash)}
 		}

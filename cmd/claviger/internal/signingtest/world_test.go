@@ -229,17 +229,19 @@ func (w *world) judgeCommand(s signing) {
 	m := w.model
 	own := m.records[s.signer]
 	isRepair := s.command == "repair"
+	waited := m.waiting
 	inCluster := w.observePolicy(isRepair)
+	m.noteWithdrawals(s, without(waited, m.waiting))
 	seen := inCluster
 	if isRepair { // its signatures travel in files until they are complete
 		seen = slices.Concat(seen, w.observeFile(repairFile), w.observeFile(s.signer+".journal"))
 	}
 	var signed []*statement
 	for i, st := range seen {
-		if st.signers[s.signer] || !slices.Contains(st.by, s.signer) {
+		if st.signers[s.signer] != "" || !slices.Contains(st.by, s.signer) {
 			continue
 		}
-		st.signers[s.signer] = true
+		st.signers[s.signer] = s.command
 		st.chosen = st.chosen || len(s.repeats) > 0
 		own.signed[st.statement] = true
 		signed = append(signed, st.statement)
