@@ -41,7 +41,9 @@ func (m *machine) bootNode(ctx context.Context) {
 	check(os.MkdirAll(m.diskPath(), 0o700))
 	args := []string{"--setup", m.diskPath() + "/node.yaml", "--door", fmt.Sprint("127.0.0.1:", m.port+100)}
 	env := []string{"CLAVIGER_SIM=world.json", "CLAVIGER_MACHINE=" + m.slot}
-	m.stop = runInBackground(ctx, func(ctx context.Context) { simnode.Run(ctx, args, env, nil, io.Discard, io.Discard) })
+	m.stop = runInBackground(ctx, func(ctx context.Context) {
+		simnode.Run(ctx, args, env, nil, io.Discard, io.Discard)
+	})
 }
 
 // runInBackground starts a server, and returns when it is idle.

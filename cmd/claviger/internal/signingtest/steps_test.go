@@ -135,7 +135,8 @@ func (w *world) submitFile(s step) {
 		w.signInTurn(s, nil, "policy", "apply", "policies")
 		return
 	}
-	w.signInTurn(s, map[string]any{"document": d, "after": lastOf(w.model.history).hash}, "policy", "propose", policyFile)
+	request := map[string]any{"document": d, "after": lastOf(w.model.history).hash}
+	w.signInTurn(s, request, "policy", "propose", policyFile)
 }
 
 func (w *world) answerProposal(s step) {
