@@ -30,6 +30,15 @@ func (r Removal) UndoneBy(rights Rights) bool {
 	return slices.ContainsFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
 }
 
+// Remaining returns what is left to remove from the rights. For a revoked image, that can be an entry with other firmware.
+func (r Removal) Remaining(rights Rights) Removal {
+	at := slices.IndexFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
+	if at >= 0 && !rights.Covers(r.Right) {
+		r.Right = rights[at]
+	}
+	return r
+}
+
 // BringsBack reports whether adding r to the rights in force would restore a removed right.
 func (r Right) BringsBack(removed Right, inForce Rights) bool {
 	return r.Kind == removed.Kind && r.overlaps(removed, inForce) && !inForce.Covers(r) && !inForce.Covers(removed)

@@ -21,7 +21,7 @@ import (
 func (s *Session) Approve(ctx context.Context, planned *Plan) (*Plan, error) {
 	if planned.State == Unchanged {
 		if !planned.GivesUp.IsZero() {
-			journal.Append(s.streams, s.journalsToWrite(), journal.Entry{Cluster: planned.Current.ClusterID, Skip: planned.GivesUp})
+			journal.Append(s.streams, s.journalsToWrite(), journal.Entry{Cluster: planned.Current.ClusterID, GivenUp: planned.GivesUp})
 		}
 		return new(*planned), nil
 	}

@@ -39,7 +39,7 @@ func (s *Session) journalEntries(v *connect.View) []journal.Entry {
 func (s *Session) hasRejected(v *connect.View, policy api.ID, hash string) bool {
 	return slices.ContainsFunc(s.journalEntries(v), func(e journal.Entry) bool {
 		if e.Policy != policy || e.FromFile {
-			return !e.Skip.IsZero() && e.Skip.String() == hash
+			return !e.GivenUp.IsZero() && e.GivenUp.String() == hash
 		}
 		st, err := govern.Parse([]byte(e.Statement))
 		return err == nil && st.Kind == govern.Reject && st.Proposal.String() == hash

@@ -27,7 +27,7 @@ func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
 func (g *Gate) Unfinished(id api.ID) (rights []string) {
 	for _, removal := range g.History.Removals(g.Answers, g.Signers, nil) {
 		if removal.ID == id && g.isUnfinished(removal, g.inForce) {
-			rights = append(rights, removal.String())
+			rights = append(rights, removal.Remaining(g.inForce).String())
 		}
 	}
 	return rights
@@ -44,6 +44,7 @@ func (c *check) checkUnfinished() {
 		if isWaiting || !c.isUnfinished(removal, c.rights) {
 			continue
 		}
+		removal.Removal = removal.Remaining(c.rights)
 		problem := fmt.Sprintf("the revocation %.16s is NOT in force, because it has expired, was replaced, "+
 			"or ended with a recovery. The policy still has: %s", removal.ID, removal)
 		if !removal.IsRevocation() {

@@ -87,6 +87,10 @@ func (c *check) checkWaiting() {
 			continue
 		}
 		if !c.ends(p) {
+			if c.kind == govern.ConfirmRegisters && len(lacking) > 0 {
+				c.Warnings.Addf(WarnRemovalWaiting, "the removal %s is still WAITING for approval, "+
+					"so this releases the secrets of a policy that still has: %s", p.hash, lacking[0])
+			}
 			continue
 		}
 		ending := c.describeEnding(p, len(lacking) > 0)

@@ -28,7 +28,7 @@ const (
 	maxDamagedLines = 1000      // a file with more is not a journal; this also limits the number of errors kept
 )
 
-// Entry is one record in a journal. At most one of Statement, Secret, Operator, Recovery, Skip and Applied is set. In the entry that
+// Entry is one record in a journal. At most one of Statement, Secret, Operator, Recovery, Skip, Applied and GivenUp is set. In the entry that
 // records a cluster's bootstrap, none is set.
 type Entry struct {
 	Cluster api.ID    `json:"cluster"`
@@ -58,8 +58,9 @@ type Entry struct {
 	Says     []string       `json:"says,omitempty"`     // a description for people
 	Proof    []api.Approval `json:"proof,omitempty"`    // an operator's signature of this entry
 
-	Skip    api.ID `json:"skip,omitzero"`    // the hash of a lost statement that the key's owner has decided not to repeat
-	Applied api.ID `json:"applied,omitzero"` // the hash of an uncertain change that the key's owner has declared applied
+	Skip    api.ID `json:"skip,omitzero"`     // the hash of a lost statement that the key's owner has decided not to repeat
+	Applied api.ID `json:"applied,omitzero"`  // the hash of an uncertain change that the key's owner has declared applied
+	GivenUp api.ID `json:"given_up,omitzero"` // the hash of a statement whose removals the key's owner no longer insists on
 
 	Origin string `json:"-"` // file and line, for messages
 }

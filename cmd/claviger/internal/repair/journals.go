@@ -136,7 +136,7 @@ func (c *command) addEntries(file *journalFile) {
 		if notRefused[signedText(e)] {
 			e.Refused = false
 		}
-		isAnswer := isSkipEntry(e) || !e.Applied.IsZero()
+		isAnswer := isSkipEntry(e) || !e.Applied.IsZero() || !e.GivenUp.IsZero()
 		if isAnswer && !maySkip {
 			continue
 		}

@@ -317,12 +317,14 @@ func (r *record) correctsRoot() bool {
 
 // Answers returns the decisions that the owners of these journals have recorded.
 func Answers(entries []journal.Entry) Options {
-	o := Options{Repeat: map[api.ID]bool{}, Skip: map[api.ID]bool{}, Applied: map[api.ID]bool{}}
+	o := Options{Repeat: map[api.ID]bool{}, Skip: map[api.ID]bool{}, Applied: map[api.ID]bool{}, GivenUp: map[api.ID]bool{}}
 	for _, e := range entries {
 		if !e.Applied.IsZero() {
 			o.Applied[e.Applied] = true
 			delete(o.Skip, e.Applied)
+			delete(o.GivenUp, e.Applied)
 		}
+		o.GivenUp[e.GivenUp] = !e.GivenUp.IsZero()
 		o.Skip[e.Skip] = !e.Skip.IsZero() // the later answer counts
 	}
 	return o

@@ -43,6 +43,7 @@ type Task struct {
 type Options struct {
 	Repeat, Skip map[api.ID]bool
 	Applied      map[api.ID]bool // uncertain changes that the approver has chosen to repeat in an earlier run
+	GivenUp      map[api.ID]bool // removals that may stay undone; unlike Skip, this does not change what a repair repeats
 	Usage        *api.Usage      // may be nil
 	Confirmed    bool            // the approvers have confirmed the policy after a loss; the history shows that only after --all-started
 }

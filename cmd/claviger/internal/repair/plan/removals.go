@@ -86,7 +86,7 @@ func (h *History) Removals(o Options, signers []govern.Key, wantsKept func(acces
 				Removal:    taken,
 				ID:         r.id,
 				Fate:       fate,
-				Waived:     o.Skip[r.id] && fate != Kept,
+				Waived:     (o.Skip[r.id] || o.GivenUp[r.id]) && fate != Kept,
 				WasApplied: fate >= Lost || h.wasApplied(r, r.before),
 				record:     r,
 			})
