@@ -18,7 +18,9 @@ func (c *check) checkReturns() {
 	for _, right := range c.gained {
 		returns := false
 		for _, removal := range c.removals {
-			if !c.bringsBack(right, removal.Right) {
+			// A repair may restore what a lost removal has left alone, such as the same image on other firmware.
+			wasSpared := c.Source == FromJournal && removal.Fate != plan.Kept && !removal.UndoneBy(access.Rights{right})
+			if wasSpared || !c.bringsBack(right, removal.Right) {
 				continue
 			}
 			returns = true
