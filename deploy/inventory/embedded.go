@@ -43,7 +43,7 @@ var embeddedCode = []embedded{{
 	name:    "sqlite",
 	remark:  "SQLite, translated to Go. It is in the public domain.",
 	file:    "sqlite3.dat",
-	pattern: `\x00(3\.[0-9]+\.[0-9]+)\x00`,
+	pattern: `SQLite (3\.[0-9]+\.[0-9]+) `,
 	id:      "cpe:2.3:a:sqlite:sqlite:%s:*:*:*:*:*:*:*",
 	source:  "https://sqlite.org/src/info/version-%s",
 }}

@@ -114,6 +114,8 @@ func TestEmbeddedCodeIsListed(t *testing.T) {
 	testtier.Long(t)
 	const format = "{{with .Module}}{{.Path}} {{$.EmbedFiles}} {{$.CFiles}} {{$.CXXFiles}} {{$.SysoFiles}}{{end}}"
 	foreignFile := regexp.MustCompile(`\.(wasm|dat|so|a|js|py|c|cc|cpp|syso|gz|zst|zip)[] ]`)
+	// These have recorded evidence, and the web page of a test report.
+	withoutShippedCode := []string{"github.com/google/go-tdx-guest", "github.com/anishathalye/porcupine"}
 	found := 0
 	for _, dir := range []string{"../..", "../../enclave/files/sqlite"} {
 		lines, err := runGo("list", "-C", dir, "-deps", "-f", format, "./...")
@@ -122,7 +124,7 @@ func TestEmbeddedCodeIsListed(t *testing.T) {
 		}
 		for _, line := range lines {
 			path, files, _ := strings.Cut(line, " ")
-			if strings.HasPrefix(path, ownModule) || !foreignFile.MatchString(files) {
+			if strings.HasPrefix(path, ownModule) || slices.Contains(withoutShippedCode, path) || !foreignFile.MatchString(files) {
 				continue
 			}
 			found++
