@@ -46,6 +46,11 @@ func (s *Session) hasRejected(v *connect.View, policy api.ID, hash string) bool 
 	})
 }
 
+// wasRefused reports whether the journals show that the cluster has refused a signature for a statement.
+func (s *Session) wasRefused(v *connect.View, statement string) bool {
+	return slices.ContainsFunc(s.journalEntries(v), func(e journal.Entry) bool { return e.Refused && e.Statement == statement })
+}
+
 func (s *Session) journalsToWrite() []string {
 	return append(journal.PathsToWrite(s.streams, s.keys...), s.Journals...)
 }

@@ -331,8 +331,8 @@ func (s *Session) joinEqualProposal(v *connect.View, p *Plan) error {
 		if err != nil {
 			return err
 		}
-		// An approver who has rejected a proposal can never sign it. Choosing another expiry is the way to start again.
-		startsAgain := s.Expires != "" && len(open.Rejected) > 0
+		// An approver who has rejected or replaced a proposal can never sign it. Another expiry is the way to start again.
+		startsAgain := s.Expires != "" && (len(open.Rejected) > 0 || s.wasRefused(v, open.Statement))
 		if startsAgain || st.Expired(v.Target.Now()) || !hasSameEffect(*st, *p.Parsed) {
 			continue
 		}
