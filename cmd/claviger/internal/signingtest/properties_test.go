@@ -185,8 +185,10 @@ func (m *model) judgeRestore(in restoreInputs, lostAt int, reportsLoss bool) []v
 
 // warningLines returns the lines of an output that are marked as warnings.
 func warningLines(output string) (warnings string) {
+	inWarningRow := false // only the first line of a table's row has the label
 	for line := range strings.Lines(output) {
-		if strings.Contains(strings.ToLower(line), "warning") {
+		inWarningRow = strings.HasPrefix(line, "warning ") || (inWarningRow && strings.HasPrefix(line, " "))
+		if inWarningRow || strings.Contains(strings.ToLower(line), "warning") {
 			warnings += line
 		}
 	}
