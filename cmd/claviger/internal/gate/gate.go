@@ -221,14 +221,14 @@ func (g *Gate) CheckSecret(st *govern.SecretStatement) *Verdict {
 	c := g.newCheck(Request{Source: FromPerson})
 	c.text, c.refusal = st.Marshal()
 	c.checkPolicy(st.Policy)
-	if st.Delete || c.refusal != nil {
+	if c.refusal != nil {
 		return &c.Verdict
 	}
 	c.warnOfMissingRecords()
-	if slices.ContainsFunc(g.lostPlan().Steps, plan.Step.Revokes) { // the revoked build could read the value
+	if !st.Delete && slices.ContainsFunc(g.lostPlan().Steps, plan.Step.Revokes) { // the revoked build could read the value
 		c.refuse(g.journalAhead(g.Reference))
 	}
-	c.warnOfWaitingReaders()
+	c.warnOfWaitingReaders(!st.Delete)
 	c.checkUnfinished()
 	return &c.Verdict
 }

@@ -202,11 +202,11 @@ func (c *check) checkNoRemovalWaits(p proposal) {
 }
 
 // warnOfWaitingReaders warns the writer of a secret of each proposal that revokes a build.
-func (c *check) warnOfWaitingReaders() {
+func (c *check) warnOfWaitingReaders(storesValue bool) {
 	for _, p := range c.proposals {
 		if p.Expired(c.Now) {
 			c.warnOfExpired(p)
-		} else if p.lackingIn(c.rights).Has(access.Build) {
+		} else if storesValue && p.lackingIn(c.rights).Has(access.Build) {
 			c.Warnings.Addf(WarnRemovalWaiting, "the revocation %s is still WAITING for approval, so its build can read "+
 				"this value. If that build is compromised, store a new value once the revocation has been applied", p.hash)
 		} else if len(p.removals) > 0 && slices.ContainsFunc(c.Signers, p.isSignedBy) {
