@@ -144,6 +144,7 @@ func TestComparisonOfGuidesAndThreatModelIsComplete(t *testing.T) {
 		"Azure (Intel or Genoa)": {onAzureIntel, onAzureGenoa}, "AWS NitroTPM and Nitro Enclaves": {onNitroTPM, onNitro},
 		// No entry makes these safe.
 		"AMD Milan, as in Azure's v5 sizes": nil, "Google N2D, SEV-SNP on AWS": nil, "The simulator": nil,
+		"AMD Genoa and Turin, also on Azure": nil,
 	}
 	for _, cells := range readTable(t, "## Who can get the keys") {
 		platform, whoElse := cells[0], cells[1]
