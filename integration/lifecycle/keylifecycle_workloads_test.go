@@ -80,6 +80,7 @@ var withoutColumn = map[string]string{
 	"cmd/claviger/internal/store":                      "it only reads the stores of apps and hosts",
 	"cmd/claviger/internal/admin":                      "it only prints the versions that workloads report",
 	"cmd/claviger/internal/repair":                     "it only prints the versions that workloads report",
+	"cmd/claviger/internal/gate":                       "it only asks whether a recovery has lost entries",
 	"internal/lifecycle/holder":                        "it takes only the constraint of an image from enclave/seal",
 	"enclave/seal":                                     "the app's columns seal blobs",
 	"internal/lifecycle/workloadkeys":                  "the workloads get their keys through it",
