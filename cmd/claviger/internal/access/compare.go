@@ -30,6 +30,12 @@ func (r Removal) UndoneBy(rights Rights) bool {
 	return slices.ContainsFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
 }
 
+// Except returns a removal that the given rights do not undo.
+func (r Removal) Except(granted Rights) Removal {
+	r.left = slices.Concat(r.left, granted)
+	return r
+}
+
 // Remaining returns what is left to remove from the rights. For a revoked image, that can be an entry with other firmware.
 func (r Removal) Remaining(rights Rights) Removal {
 	at := slices.IndexFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })

@@ -141,8 +141,13 @@ func (r *record) settleEarlier(removals []Removal, before, after access.Rights, 
 		}
 		// After a loss, the signers of r have seen the removal only if it is in one of their journals.
 		wasVisible := earlier.Fate == Kept || earlier.record.Epoch == r.Epoch
-		if wasVisible || isOwn || slices.ContainsFunc(sortedKeys(r.signatures), earlier.record.isSupportedBy) {
+		if !wasVisible && !isOwn && !slices.ContainsFunc(sortedKeys(r.signatures), earlier.record.isSupportedBy) {
+			continue
+		}
+		if earlier.Fate == Kept || gained.Covers(earlier.Right) {
 			removals[i].Waived = true
+		} else { // for example, an image has returned on other firmware, which leaves its old entry revoked
+			removals[i].Removal = earlier.Except(gained)
 		}
 	}
 	return slices.DeleteFunc(removals, func(earlier Removal) bool {
