@@ -39,6 +39,25 @@ func TestAdviceToSignAgainWorksOnTheSameDay(t *testing.T) {
 	})
 }
 
+func TestAbsentApproverLearnsHowToSettleASkippedStep(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
+		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
+		const others = " --key bob --key mallory"
+		id := s.runRepair("acme/shop --dry-run" + others).Steps[0].ID.String()
+		s.mustRun("repair acme/shop --confirm --without-journal alice --skip " + id + others)
+
+		next := s.runRepair("acme/shop --key alice --journal bob.journal --out late.json").Next
+		if !strings.Contains(next, "--repeat") {
+			t.Fatalf("the absent approver is told %q, want advice on a skipped step", next)
+		}
+		s.runRepair("acme/shop --key bob --with late.json --repeat " + id)
+		if s.requestKey("old", 1) != "" {
+			t.Error("the advice has not revoked the build")
+		}
+	})
+}
+
 func TestGivingUpNamesEveryRemoval(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "bad", "new"))

@@ -19,6 +19,10 @@ import (
 // keyPlaceholder appears in a suggested command in place of a key file that is not known.
 const keyPlaceholder = "YOUR_KEY"
 
+// adviceOnSkippedSteps is for an approver who was absent from a repair. Only the others' journals have their answers.
+const adviceOnSkippedSteps = "If they find nothing to sign, they have skipped that step in their repair. " +
+	"Either they add --repeat with its id, or you add --skip."
+
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
 func connectionFlags(cluster *connect.Flags, flags *pflag.FlagSet) (words []string) {
 	if cluster.Selected() != "" {
@@ -182,6 +186,9 @@ func (c *command) setNextAction(sawHolders bool) {
 		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
 	case stepsRemain:
 		r.Next = "More approvers must sign. " + c.handOffAdvice(r.Steps[done].Missing)
+		if !r.Unconfirmed && !r.Steps[done].ID.IsZero() {
+			r.Next += "\n" + adviceOnSkippedSteps
+		}
 	case r.Unconfirmed:
 		r.Next = c.adviceBeforeConfirmation()
 	case len(r.Questions) > 0 || len(r.Tasks) > 0:
