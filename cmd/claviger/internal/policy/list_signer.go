@@ -22,6 +22,7 @@ type signerReport struct {
 	Roles      []signerRole  `json:"roles"`
 	Waiting    []waitingItem `json:"waiting"`
 	Incomplete string        `json:"incomplete,omitempty"` // why something may be missing
+	Warnings   gate.Warnings `json:"warnings,omitempty"`
 
 	key govern.Key
 }
@@ -139,6 +140,10 @@ func (r *signerReport) addWaiting(life *admin.Life, repairIsOpen bool, flags str
 		r.Waiting = append(r.Waiting, waitingItem{Name: life.Name, Kind: kind, Says: []string{says}, Next: next})
 	}
 	for _, o := range life.Open {
+		if o.Expired && o.Revokes {
+			r.Warnings.Addf(gate.WarnRemovalUnfinished, "the revocation %.16s has EXPIRED without taking effect. "+
+				"Propose it again if it is still needed; see 'claviger policy show %s'", o.Statement, life.Name)
+		}
 		if o.Expired || o.IsAnsweredBy(r.key) {
 			continue
 		}
@@ -176,6 +181,9 @@ func (r *signerReport) writeWaiting(w io.Writer, forOtherKey bool) {
 		}
 		table.Add("to sign", "%s", item.Next)
 		fmt.Fprintln(w)
+	}
+	for _, warning := range r.Warnings {
+		table.Add("WARNING", "%s", warning.Text)
 	}
 	if forOtherKey && r.Incomplete != "" { // approvers see everything that awaits themselves
 		table.Add("INCOMPLETE", "%s", r.Incomplete)

@@ -27,7 +27,7 @@ func TestListShowsWhatAwaitsAKey(t *testing.T) {
 		s.expectExit(2, "policy list acme --signer= --key alice")
 
 		s.failOnError(s.nodes.World.MoveTo(s.nodes.World.Now().Add(72 * time.Hour)))
-		s.expectExit(0, listWaiting+"bob")
+		s.expectExit(0, listWaiting+"bob", "has EXPIRED")
 		s.expectExit(0, "policy show acme/shop", "EXPIRED")
 	})
 }
