@@ -38,7 +38,7 @@ func TestPublishNoticesThatItsFileIsBehindTheSecret(t *testing.T) {
 	s.writeProject("2", "'TOKEN=${TOKEN}'")
 	clitest.Write(t, "production.env", "PASSWORD=production\nTOKEN=a\n")
 	code, output := s.publishAnyway()
-	record := regexp.MustCompile(`(?s)could undo version 2.*delete the record (\S+),`).FindStringSubmatch(output)
+	record := regexp.MustCompile(`(?s)could undo version 2.*delete the record (\S+),.*published: PASSWORD`).FindStringSubmatch(output)
 	if code != 1 || record == nil {
 		t.Fatalf("publish exited with %d, want a refusal to undo version 2:\n%s", code, output)
 	}

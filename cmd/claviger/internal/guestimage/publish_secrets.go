@@ -183,9 +183,12 @@ func (p *publisher) checkFileIsCurrent(s storedSecret) error {
 	if err != nil {
 		return err
 	}
+	// Without the receipt, the next run cannot warn of dropped variables.
 	return fmt.Errorf("%s could undo version %d of the secret %s/%s, which was stored since you published version %d.\n"+
 		"To keep that version, leave out --env-file. To replace it, bring ALL values in your file up to date, "+
-		"delete the record %s, and repeat the command", v.file, s.Version, p.policy, s.Name, s.receipt.Version, file)
+		"delete the record %s, and repeat the command.\n"+
+		"The running guest may still need each variable that you published: %s",
+		v.file, s.Version, p.policy, s.Name, s.receipt.Version, file, strings.Join(s.receipt.Variables, ", "))
 }
 
 func (v *secretValue) receiptHash(policyID, name string) ([]byte, error) {
