@@ -284,7 +284,7 @@ func (w *world) runUntilAccepted(s step, signer string, args ...string) {
 			w.runPrinted(advice, []string{signer})
 			continue
 		}
-		// Whoever has been through the repair must not be sent back to it.
+		// An approver who has taken part in the repair must not be sent back to it.
 		if findCommand(r.text, "repair") == nil || slices.Contains(w.repairers, signer) {
 			break
 		}

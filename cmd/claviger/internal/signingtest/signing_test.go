@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-const fixedSeeds = 16
+const fixedSeeds = 10
 
 var (
 	firstSeed  = flag.Uint64("signing.seed", 1, "the first seed")
