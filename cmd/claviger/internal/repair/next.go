@@ -185,10 +185,12 @@ func (c *command) setNextAction(sawHolders bool) {
 	case stepsRemain && !c.shouldSign():
 		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
 	case stepsRemain:
-		r.Next = "More approvers must sign. " + c.handOffAdvice(r.Steps[done].Missing)
-		if !r.Unconfirmed && !r.Steps[done].ID.IsZero() {
-			r.Next += "\n" + adviceOnSkippedSteps
+		r.Next = "More approvers must sign. "
+		mayHaveBeenRepaired := !r.Unconfirmed && c.options.Usage != nil // a policy that is still lost has no usage
+		if mayHaveBeenRepaired && !r.Steps[done].ID.IsZero() {
+			r.Next += adviceOnSkippedSteps + "\n"
 		}
+		r.Next += c.handOffAdvice(r.Steps[done].Missing)
 	case r.Unconfirmed:
 		r.Next = c.adviceBeforeConfirmation()
 	case len(r.Questions) > 0 || len(r.Tasks) > 0:
