@@ -81,6 +81,10 @@ func (s *Session) rejectEnded(ctx context.Context, v *connect.View, p *api.Polic
 		for _, right := range g.Unfinished(id) {
 			result.plan.Says = append(result.plan.Says, "the policy KEEPS: "+right)
 		}
+		if g.JournalIsAhead() {
+			result.plan.Says = append(result.plan.Says,
+				"if a recovery has lost this removal, 'claviger repair' still repeats it, unless you skip it there too")
+		}
 		result.plan.GivesUp = id
 		return result
 	}

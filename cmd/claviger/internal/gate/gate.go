@@ -255,10 +255,6 @@ func (g *Gate) newCheck(r Request) *check {
 	if changesRights {
 		c.gained = c.rights.Beyond(g.inForce)
 	}
-	if g.History != nil && !g.History.Exists {
-		// A lost policy can only return with all its key versions. Their retirement follows the confirmation.
-		c.gained = c.gained.Beyond(c.gained.Only(access.KeyVersions))
-	}
 	var wantsKept func(access.Right) bool
 	if len(c.gained) > 0 {
 		wantsKept = c.concernsGain

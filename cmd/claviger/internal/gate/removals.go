@@ -18,9 +18,7 @@ func (c *check) checkReturns() {
 	for _, right := range c.gained {
 		returns := false
 		for _, removal := range c.removals {
-			// A repair may restore what a lost removal has left alone, such as the same image on other firmware.
-			wasSpared := c.Source == FromJournal && removal.Fate != plan.Kept && !removal.UndoneBy(access.Rights{right})
-			if wasSpared || !c.bringsBack(right, removal.Right) {
+			if !c.undoes(right, removal) {
 				continue
 			}
 			returns = true
@@ -53,6 +51,15 @@ func (c *check) checkReturns() {
 	}
 }
 
+// undoes judges a repair by what the removal left, because the policy in force is outdated. A retirement can only be
+// repeated after the confirmation.
+func (c *check) undoes(right access.Right, removal plan.Removal) bool {
+	if c.Source == FromJournal {
+		return removal.Statement().Kind != govern.RetireKeys && removal.UndoneBy(access.Rights{right})
+	}
+	return c.bringsBack(right, removal.Right)
+}
+
 // concernsGain reports whether a removed right matters for one that the statement grants.
 func (c *check) concernsGain(removed access.Right) bool {
 	return slices.ContainsFunc(c.gained, func(right access.Right) bool {
@@ -60,15 +67,14 @@ func (c *check) concernsGain(removed access.Right) bool {
 	})
 }
 
-// bringsBack also counts a part of the removed right, if an earlier document had exactly that part. A repair is exempt,
-// because all that it repeats comes from earlier documents.
+// bringsBack also counts a part of the removed right, if an earlier document had exactly that part.
 func (c *check) bringsBack(right, removed access.Right) bool {
 	if right.BringsBack(removed, c.inForce) {
 		return true
 	}
 	hadRight := func(d *govern.Document) bool { return slices.ContainsFunc(access.Of(d), right.Equal) }
 	isPart := access.Rights{removed}.Covers(right)
-	return isPart && c.Source != FromJournal && slices.ContainsFunc(c.History.Documents(), hadRight)
+	return isPart && slices.ContainsFunc(c.History.Documents(), hadRight)
 }
 
 func (c *check) warnOfWeakening(right access.Right) {

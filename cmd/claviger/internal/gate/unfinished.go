@@ -20,7 +20,8 @@ func (g *Gate) believes(removal plan.Removal) bool {
 }
 
 func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
-	return removal.Fate != plan.Kept && !removal.Waived && g.believes(removal) && removal.UndoneBy(rights)
+	isSettled := removal.Fate == plan.Kept || removal.Waived || g.Answers.GivenUp[removal.ID]
+	return !isSettled && g.believes(removal) && removal.UndoneBy(rights)
 }
 
 // Unfinished describes what a statement in the signers' journals takes away, as far as the policy still has it.
@@ -69,16 +70,27 @@ func (c *check) checkUnfinished() {
 }
 
 func (c *check) adviseRevocation(removal plan.Removal) string {
-	// The cluster refuses a statement that was rejected or replaced, so the new one must differ from it.
-	expires := ""
-	if st := removal.Statement(); st.After == c.History.Policy.Last && st.Epoch == c.History.Policy.Epoch && !st.Expired(c.Now) {
-		day, _ := time.Parse(time.DateOnly, st.Expires) // the statement has been parsed
-		expires = " --expires " + day.AddDate(0, 0, 1).Format(time.DateOnly)
-	}
+	expires := c.otherExpiry(removal.Statement())
 	argument, ok := buildmatch.RevokeArgument(removal.Entry)
 	if !ok || !removal.IsWhole() {
 		return "Make that change again with 'claviger policy propose" + expires + "', and have it approved first"
 	}
 	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s%s --key …",
 		c.Reference, remedy.Word(argument), expires, c.SameCluster)
+}
+
+// otherExpiry returns the flag, if any is needed, that makes a new proposal differ from ended and from the signers'
+// other attempts. The cluster refuses a statement that was rejected or replaced.
+func (c *check) otherExpiry(ended *govern.Statement) string {
+	if ended.After != c.History.Policy.Last || ended.Epoch != c.History.Policy.Epoch || ended.Expired(c.Now) {
+		return ""
+	}
+	const shortestDays = 7
+	for days := shortestDays; ; days++ {
+		day := c.Now.UTC().AddDate(0, 0, days).Format(time.DateOnly)
+		isAttempt := func(r plan.Removal) bool { return r.Statement().After == ended.After && r.Statement().Expires == day }
+		if !slices.ContainsFunc(c.removals, isAttempt) {
+			return " --expires " + day
+		}
+	}
 }

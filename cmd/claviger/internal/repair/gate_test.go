@@ -33,9 +33,11 @@ func TestAdviceToSignAgainWorksOnTheSameDay(t *testing.T) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		revoke := "policy revoke acme/shop C:" + enclaveOf("old") + " --key alice"
 		s.mustRun(revoke)
-		s.mustRun("policy reject acme/shop --key bob")
-		_, refusal, _ := s.tryCommand(s.t.Context(), "key rotate acme/shop --key alice")
-		s.mustRun(revoke + regexp.MustCompile(` --expires \S+`).FindString(refusal))
+		for range 2 {
+			s.mustRun("policy reject acme/shop --key bob")
+			_, refusal, _ := s.tryCommand(s.t.Context(), "key rotate acme/shop --key alice")
+			s.mustRun(revoke + regexp.MustCompile(` --expires \S+`).FindString(refusal))
+		}
 	})
 }
 

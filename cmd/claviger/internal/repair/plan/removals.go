@@ -27,7 +27,7 @@ type Removal struct {
 	access.Removal
 	ID   api.ID
 	Fate Fate
-	// Waived means that the signer has given the statement up, or that somebody who knew of it has granted the right again.
+	// Waived means that the signer has skipped the statement, or that somebody who knew of it has granted the right again.
 	Waived bool
 	// WasApplied means that the cluster, or a journal with a quorum's signatures, has the statement as applied.
 	WasApplied bool
@@ -43,6 +43,12 @@ func (r Removal) Statement() *govern.Statement { return r.record.Statement }
 
 func (r *record) isSupportedBy(key string) bool {
 	return r.signatures[key] != nil && !r.rejectedBy[key]
+}
+
+// isRecordedAsApplied differs from History.wasApplied in that it counts the approvals of those who have also signed a
+// rejection. Otherwise one of them could sign that afterwards, and so hide a revocation from all the others.
+func (r *record) isRecordedAsApplied() bool {
+	return r.entry.Done && uint64(len(r.approvalsBy(&r.before.Approvers))) >= r.before.Approvers.Threshold
 }
 
 // State returns the policy's state in the cluster.
@@ -86,8 +92,8 @@ func (h *History) Removals(o Options, signers []govern.Key, wantsKept func(acces
 				Removal:    taken,
 				ID:         r.id,
 				Fate:       fate,
-				Waived:     (o.Skip[r.id] || o.GivenUp[r.id]) && fate != Kept,
-				WasApplied: fate >= Lost || h.wasApplied(r, r.before),
+				Waived:     o.Skip[r.id] && fate != Kept,
+				WasApplied: fate >= Lost || r.isRecordedAsApplied(),
 				record:     r,
 			})
 		}
@@ -139,9 +145,12 @@ func (r *record) settleEarlier(removals []Removal, before, after access.Rights, 
 		if !earlier.UndoneBy(gained) || earlier.UndoneBy(before) {
 			continue
 		}
-		// After a loss, the signers of r have seen the removal only if it is in one of their journals.
+		// After a loss, the signers of r have seen the removal only if it is in one of their journals. Even then they
+		// cannot decide for another of its signers, because the loss may have lowered the threshold.
 		wasVisible := earlier.Fate == Kept || earlier.record.Epoch == r.Epoch
-		if !wasVisible && !isOwn && !slices.ContainsFunc(sortedKeys(r.signatures), earlier.record.isSupportedBy) {
+		wasKnown := slices.ContainsFunc(sortedKeys(r.signatures), earlier.record.isSupportedBy)
+		othersHaveDecided := wasKnown && !slices.ContainsFunc(signers, earlier.IsSignedBy)
+		if !wasVisible && !isOwn && !othersHaveDecided {
 			continue
 		}
 		if earlier.Fate == Kept || gained.Covers(earlier.Right) {

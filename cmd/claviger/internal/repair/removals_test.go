@@ -1,0 +1,130 @@
+package repair
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/govern"
+)
+
+const withoutBob = " --key alice --key mallory"
+
+func TestLostPolicyWaitsForAnUncertainDisable(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		var leaked string
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.proposeCommand(twoOfThree("new")))
+			leaked = s.mustGetKey("new", 1)
+			s.proposeAndApprove("key rotate acme/shop")
+			s.proposeAndApprove("key disable acme/shop --counter 1")
+			if s.requestKey("new", 1) != "" {
+				t.Fatal("the disabled version is still released")
+			}
+		})
+		s.runRepair("acme/shop" + withoutBob)
+		if s.requestKey("new", 1) == leaked {
+			t.Error("the repair has released a disabled key version without an answer")
+		}
+	})
+}
+
+func TestRepairDoesNotReturnAKeyNameInPart(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		with := func(rules ...govern.KeyRule) string {
+			d := twoOfThree("new")
+			d.Keys = append(rules, govern.KeyRule{Name: "web"})
+			return s.proposeCommand(d)
+		}
+		s.proposeAndApprove(with())
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(with(govern.KeyRule{Name: "db", Purposes: []string{"raw/32"}}))
+		})
+		s.proposeAndApprove(with(govern.KeyRule{Name: "db"}))
+		s.proposeAndApprove(with())
+		s.runRepair("acme/shop" + bothKeys)
+		if s.requestKey("new", 1) != "" {
+			t.Error("the key name has returned")
+		}
+	})
+}
+
+func TestGivingUpWaivesOnlyWhatItNames(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
+		var id string
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "bad", "new")))
+			s.proposeAndApprove(s.proposeCommand(twoOfThree("new")))
+			id = s.readPolicy().Last.String()
+		})
+		s.mustRun("policy reject acme/shop --key alice --proposal " + id)
+		s.runRepair("acme/shop" + withoutBob)
+		if s.requestKey("bad", 1) != "" {
+			t.Error("the repair has allowed a revoked build that the rejection did not name")
+		}
+	})
+}
+
+func TestGivingUpALostRevocationTellsTheTruth(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("old", "new"))
+		var id string
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.allowCommand("new"))
+			id = s.readPolicy().Last.String()
+		})
+		s.mustRun("policy reject acme/shop --key bob --proposal "+id, "still repeats it")
+		s.runRepair("acme/shop" + bothKeys)
+		if s.requestKey("old", 1) != "" {
+			t.Error("the repair has not repeated the revocation")
+		}
+	})
+}
+
+func TestLateRejectionHidesNoRevocation(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
+		p := s.readPolicy()
+		reject := govern.Statement{Kind: govern.Reject}
+		s.loseChanges(false, func() {
+			s.mustRun(s.proposeCommand(twoOfThree("new")) + " --key alice --key mallory")
+			reject.Proposal = s.readPolicy().Last
+			s.mustRun(s.proposeCommand(twoOfThree("new", "next")) + " --key bob") // copies the history
+		})
+		s.expectExit(1, "key rotate acme/shop --key bob")
+		s.forgeChain(p, mallory, reject)
+		s.runRepair("acme/shop --journal forged --key bob")
+		s.expectExit(1, "key rotate acme/shop --key bob --key mallory", enclaveOf("old"))
+	})
+}
+
+func TestKeptRemovalSparesOtherFirmware(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		on := func(firmwares ...string) string {
+			d := documentAllowing("new")
+			for _, firmware := range firmwares {
+				f, i := strings.Repeat(firmware, 48), strings.Repeat("a1", 48)
+				d.Allow = append(d.Allow, govern.Alternative{TDX: &govern.TDX{MRTD: f, RTMR0: f, RTMR1: i, RTMR2: i}})
+			}
+			return s.proposeCommand(d)
+		}
+		s.proposeAndApprove(on("f1", "f2"))
+		s.proposeAndApprove(on("f2"))
+		s.proposeAndApprove(on())
+		s.loseChanges(true, func() { s.proposeAndApprove(on("f2")) })
+		if r := s.runRepair("acme/shop" + bothKeys); len(r.Tasks) > 0 {
+			t.Errorf("a deliberate return is not repeated: %v", r.Tasks)
+		}
+	})
+}
+
+func TestLostPolicyWithARetirementReturns(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.allowCommand("new"))
+			s.proposeAndApprove("key rotate acme/shop")
+			s.proposeAndApprove("key retire acme/shop --counter 1")
+		})
+		s.mustRun("repair acme/shop"+bothKeys, "applied 3 of 3", "NOT in force")
+	})
+}
