@@ -70,7 +70,7 @@ func (c *check) checkUnfinished() {
 }
 
 func (c *check) adviseRevocation(removal plan.Removal) string {
-	expires := c.otherExpiry(removal.Statement())
+	expires := c.otherExpiry()
 	argument, ok := buildmatch.RevokeArgument(removal.Entry)
 	if !ok || !removal.IsWhole() {
 		return "Make that change again with 'claviger policy propose" + expires + "', and have it approved first"
@@ -79,17 +79,22 @@ func (c *check) adviseRevocation(removal plan.Removal) string {
 		c.Reference, remedy.Word(argument), expires, c.SameCluster)
 }
 
-// otherExpiry returns the flag, if any is needed, that makes a new proposal differ from ended and from the signers'
-// other attempts. The cluster refuses a statement that was rejected or replaced.
-func (c *check) otherExpiry(ended *govern.Statement) string {
-	if ended.After != c.History.Policy.Last || ended.Epoch != c.History.Policy.Epoch || ended.Expired(c.Now) {
+// otherExpiry returns the flag, if any is needed, that makes a new proposal differ from the signers' earlier attempts.
+// The cluster refuses a statement that was rejected or replaced.
+func (c *check) otherExpiry() string {
+	taken := map[string]bool{} // the expiry dates of the attempts that a new proposal could equal
+	for _, removal := range c.removals {
+		st := removal.Statement()
+		if st.After == c.History.Policy.Last && st.Epoch == c.History.Policy.Epoch && !st.Expired(c.Now) {
+			taken[st.Expires] = true
+		}
+	}
+	if len(taken) == 0 {
 		return ""
 	}
 	const shortestDays = 7
 	for days := shortestDays; ; days++ {
-		day := c.Now.UTC().AddDate(0, 0, days).Format(time.DateOnly)
-		isAttempt := func(r plan.Removal) bool { return r.Statement().After == ended.After && r.Statement().Expires == day }
-		if !slices.ContainsFunc(c.removals, isAttempt) {
+		if day := c.Now.UTC().AddDate(0, 0, days).Format(time.DateOnly); !taken[day] {
 			return " --expires " + day
 		}
 	}

@@ -63,6 +63,9 @@ func (c *command) decisionTask(refusal *gate.Refusal, step plan.Step) plan.Task 
 	says := strings.Split(refusal.Error(), "\n")
 	isQuestion := slices.ContainsFunc(c.report.Questions, func(q stepReport) bool { return q.ID == refusal.Removal })
 	switch {
+	case refusal.Removal.IsZero() && step.Kind == govern.Create: // skipping it would give up the policy and all its keys
+		says = append(says, fmt.Sprintf("the removal can only be repeated when the policy exists again. So add --repeat %.*s, "+
+			"and then make the removal at once with 'claviger key' or 'claviger policy'", idDigits, step.ID))
 	case refusal.Removal.IsZero():
 		says = append(says, fmt.Sprintf("to do that on purpose, add --repeat %.*s. Otherwise make the removals of "+
 			"the lost statements with 'claviger policy', and add --skip %.*s", idDigits, step.ID, idDigits, step.ID))

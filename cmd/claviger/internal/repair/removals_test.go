@@ -128,3 +128,48 @@ func TestLostPolicyWithARetirementReturns(t *testing.T) {
 		s.mustRun("repair acme/shop"+bothKeys, "applied 3 of 3", "NOT in force")
 	})
 }
+
+// The lost 'key enable' gave back only version 2, because version 1 was retired by then.
+func TestRepairDoesNotEnableARetiredVersion(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		leaked := s.mustGetKey("new", 1)
+		s.proposeAndApprove("key rotate acme/shop")
+		s.proposeAndApprove("key rotate acme/shop")
+		s.proposeAndApprove("key disable acme/shop --counter 2")
+		s.loseChanges(true, func() {
+			s.proposeAndApprove("key retire acme/shop --counter 1 --lose-data-unsafe")
+			s.proposeAndApprove("key enable acme/shop")
+		})
+		s.runRepair("acme/shop" + bothKeys)
+		if s.requestKey("new", 1) == leaked {
+			t.Error("version 1 is released again")
+		}
+	})
+}
+
+func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		var newest string
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.allowCommand("new"))
+			s.proposeAndApprove("key rotate acme/shop")
+			s.proposeAndApprove("key rotate acme/shop")
+			newest = s.mustGetKey("new", 3)
+			s.proposeAndApprove("key disable acme/shop --counter 2")
+			s.proposeAndApprove("key retire acme/shop --counter 1")
+			s.proposeAndApprove("key enable acme/shop")
+		})
+		tasks := s.runRepair("acme/shop" + bothKeys).Tasks
+		if len(tasks) == 0 {
+			t.Fatal("the repair has asked for no decision")
+		}
+		if advice := strings.Join(tasks[0].Says, "\n"); strings.Contains(advice, "--skip") {
+			t.Errorf("the advice would give up the policy: %s", advice)
+		}
+		s.runRepair("acme/shop --repeat " + tasks[0].ID.String() + bothKeys)
+		if got := s.requestKey("new", 3); got != newest {
+			t.Errorf("after the advised repair, version 3 = %q, want %q", got, newest)
+		}
+	})
+}

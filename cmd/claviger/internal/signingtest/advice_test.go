@@ -15,6 +15,7 @@ const repairFile = "repair.json"
 var (
 	// A complete command ends its line. One in quotes is only mentioned.
 	commandLine  = regexp.MustCompile(`(?m)(?:^|\s)claviger ((?:policy|key|secret|repair) .*)$`)
+	errorPrefix  = regexp.MustCompile(`(?m)^claviger [a-z]+(?: [a-z]+)?: `)
 	shellWord    = regexp.MustCompile(`'[^']*'|"[^"]*"|\S+`)
 	questionLine = regexp.MustCompile(`--repeat ([0-9a-f]{8,})`)
 	removalTask  = regexp.MustCompile(`to do +removal`)
@@ -26,7 +27,7 @@ func printedCommands(output string) (commands [][]string) {
 	if strings.HasPrefix(output, "{") {
 		return nil
 	}
-	for _, match := range commandLine.FindAllStringSubmatch(output, -1) {
+	for _, match := range commandLine.FindAllStringSubmatch(errorPrefix.ReplaceAllString(output, ""), -1) {
 		var args []string
 		words := shellWord.FindAllString(match[1], -1)
 		for i, word := range words {

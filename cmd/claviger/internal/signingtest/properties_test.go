@@ -29,7 +29,10 @@ func (s signing) asksFor(r right) bool {
 	if s.command != "repair" {
 		return s.command != "policy apply"
 	}
-	return slices.ContainsFunc(s.repeats, func(st *statement) bool { return slices.Contains(st.result.rights(), r) })
+	return slices.ContainsFunc(s.repeats, func(st *statement) bool {
+		enablesIt := st.Kind == "enable-keys" && r.class == "version" // also one whose retirement was lost
+		return enablesIt || slices.Contains(st.result.rights(), r)
+	})
 }
 
 // judgeSignature checks the first property for a new signature.

@@ -153,7 +153,7 @@ func (r *record) settleEarlier(removals []Removal, before, after access.Rights, 
 		if !wasVisible && !isOwn && !othersHaveDecided {
 			continue
 		}
-		if earlier.Fate == Kept || gained.Covers(earlier.Right) {
+		if gained.Covers(earlier.Right) {
 			removals[i].Waived = true
 		} else { // for example, an image has returned on other firmware, which leaves its old entry revoked
 			removals[i].Removal = earlier.Except(gained)
