@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 
+	"filippo.io/age"
+
 	"github.com/claviger/claviger/internal/sealing"
 )
 
@@ -21,7 +23,8 @@ type Keys sealing.Keys
 // The name has 1 to 64 characters from a-z, 0-9, - and _. All keys are derived from it, so it must not change while there is data,
 // and must not come from the host. It separates keys, but not privileges: every build that the policy allows can use every name.
 //
-// Open waits for the cluster until ctx ends, and logs that with [slog.Default]. The context does not limit the life of the Keys.
+// Open waits for the cluster until ctx ends. It logs that, and each later change of state, with [slog.Default].
+// The context does not limit the life of the Keys.
 func Open(ctx context.Context, pin embed.FS, name string) (*Keys, error) {
 	content, err := sealing.ReadPin(pin)
 	if err != nil {
@@ -34,7 +37,10 @@ func Open(ctx context.Context, pin embed.FS, name string) (*Keys, error) {
 // Seal encrypts and authenticates plaintext with the newest key version, and returns a blob that is safe to give to the host.
 //
 // The additional data may be nil. It is not stored in the blob, and [Keys.Unseal] needs the same value. Pass what the blob is for, such
-// as a file name or a row's id, so that the host cannot swap two blobs.
+// as a file name or a row's id, so that the host cannot swap two blobs. Each value also gives a separate key, so a tenant's id
+// belongs there too.
+//
+// A blob is binary, and about 220 bytes longer than a short plaintext. So seal a whole row instead of each column.
 //
 // The cluster records that the program has blobs, and refuses to retire their key versions until the approvers declare with
 // 'claviger key moved' that all blobs were sealed again.
@@ -66,8 +72,28 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 	return (*sealing.Keys)(k).Reader(ctx, src, additionalData)
 }
 
+// Outdated reports whether [Keys.Seal] would now use a newer key version than that of blob. It reads only the header, so the first
+// 8 KiB of a stream are enough. It does not verify the header, and needs the cluster as Seal does.
+//
+// To finish a rotation, unseal each outdated blob and seal it again. Such a job can be interrupted, and it is done when a pass finds
+// no outdated blob. A revoked build can forge blobs of the old version until the approvers run 'claviger key disable', and sealing
+// a forged blob again makes it valid. So after a compromise, take data that matters from a backup that predates it.
+func (k *Keys) Outdated(ctx context.Context, blob []byte) (bool, error) {
+	return (*sealing.Keys)(k).Outdated(ctx, blob)
+}
+
+// Ready returns nil, or an error that says why the program cannot seal: [ErrUnavailable], [ErrDenied], [ErrUnconfirmed] or [ErrClosed].
+// Only ErrDenied and ErrClosed also stop unsealing at once. Ready does not wait: it reports the cluster's last answer, for which the
+// package asks every five seconds. Use it in a readiness probe or a gauge.
+func (k *Keys) Ready() error {
+	return (*sealing.Keys)(k).Ready()
+}
+
 // Key returns a 32-byte key for another library, such as an encrypted database. The name has 1 to 128 visible ASCII characters. Each
 // call asks the cluster, which protects the version from retirement.
+//
+// The cluster records each name for good, and a policy has capacity for roughly 10,000 to 20,000. So do not use a name for each
+// tenant or row. Derive such keys from one key, as the example shows.
 //
 // Each call returns a new slice. Do not clear or reuse it while the library is open: some libraries, such as Badger,
 // keep the slice, and would go on to encrypt with zeros.
@@ -82,11 +108,25 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 // After a compromise, copy the data into a new database under the new version. A library's own key rotation often only
 // wraps its data keys again, and a revoked build still knows those. The same holds if you seal a database's key again.
 //
+// Only 'claviger key disable' ends the forgery of old blobs, and it disables a version for all names of the policy. So a key that must
+// keep its version, such as a database's, belongs under a policy of its own, with a second pin.
+//
 // Prefer [Keys.Seal] where you can, because a blob identifies its key exactly. If a restore of the cluster loses a rotation,
 // 'claviger repair' repeats it with the same keys. But a new rotation in its place can give that version another key, and Key cannot
 // detect that.
 func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, error) {
 	return (*sealing.Keys)(k).Key(ctx, name, version)
+}
+
+// Identity returns the private key for files that anybody has encrypted with age. Senders need only the recipient, which exists before
+// the program has ever run:
+//
+//	claviger key public --policy POLICY:… --app orders --name inbox --key-version 1 --age
+//
+// Names and versions work as for [Keys.Key], but the keys are unrelated. age does not authenticate the sender, so treat a file as
+// input that the host may have written.
+func (k *Keys) Identity(ctx context.Context, name string, version uint64) (age.Identity, error) {
+	return (*sealing.Keys)(k).Identity(ctx, name, version)
 }
 
 // Close disconnects from the cluster, and drops the cached keys. Calls that wait for the cluster, and all later calls, fail with

@@ -17,6 +17,8 @@ import (
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -66,6 +68,14 @@ func awaitError(t *testing.T, timeout time.Duration, call func(context.Context) 
 			t.Fatal("the call still succeeds after a minute")
 		case <-time.After(20 * time.Millisecond):
 		}
+	}
+}
+
+// awaitLease returns when every program must ask the cluster again before it seals.
+func awaitLease(t testing.TB) {
+	t.Helper()
+	if err := pause.For(t.Context(), blobs.VersionLease); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -127,7 +137,7 @@ func TestBlobOpensOnlyWithItsAdditionalData(t *testing.T) {
 	})
 }
 
-// A program that has only unsealed holds no lease, so it must read the key versions before it seals. That it has done
+// Once its lease has expired, a program must read the key versions before it seals. That it has done
 // so shows when it drops a disabled key at once, without waiting for its watcher.
 func TestSealingReadsTheKeyVersionsFirst(t *testing.T) {
 	t.Parallel()
@@ -138,6 +148,7 @@ func TestSealingReadsTheKeyVersionsFirst(t *testing.T) {
 		checkOpens(t, keys, old, order)
 		f.policy.Rotate()
 		f.policy.Disable()
+		awaitLease(t)
 		if _, err := sealOrder(t.Context(), keys, nil); err != nil {
 			t.Fatalf("sealing: %v", err)
 		}

@@ -8,11 +8,12 @@ import (
 // These errors say why the program has no key. Match them with [errors.Is]. The returned error's text has the details.
 var (
 	// ErrConfig means that the pin, an argument or an environment variable is invalid, or does not fit this build or machine.
+	// It also means that the policy has no capacity for another key name.
 	ErrConfig = sealing.ErrConfig
 
 	// ErrUnavailable means that the cluster did not serve the request in time, that no node could be trusted, or that this
 	// machine's evidence could not be produced or verified, for example because its collateral has expired. Try again later.
-	// It also means that the cluster has reached a quota, or its limit of recorded key names. That limit does not reset by itself.
+	// It also means that the cluster has reached a quota.
 	ErrUnavailable = sealing.ErrUnavailable
 
 	// ErrDenied means that the cluster refuses this build or this machine, for example because the build is new or was revoked.

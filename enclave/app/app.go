@@ -93,7 +93,7 @@ func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App
 	}
 	a.TEE = a.place.TEE
 
-	a.Cluster, err = holder.Client(a.place, cfg.MinEpoch)
+	a.Cluster, err = holder.Client(a.place)
 	if err != nil {
 		return nil, errors.Join(err, a.place.Close())
 	}
@@ -144,7 +144,10 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	a.policyKeys = workloadkeys.New(a.Cluster, a.Policy)
 	a.rotation = a.newRotation()
 	a.keys = a.newAppKeys()
-	a.blobKeys = a.newBlobKeys()
+	a.blobKeys, err = a.newBlobKeys()
+	if err != nil {
+		return err
+	}
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
 		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
 	}
@@ -166,14 +169,14 @@ func (a *App) close() error {
 	if a.Box != nil { // an app that fails before it serves may already be handling letters
 		a.Box.Close()
 	}
+	if a.blobKeys != nil { // first, because its requests use the key records
+		a.blobKeys.ring.Close()
+	}
 	var errs []error
 	if a.keys != nil {
 		errs = append(errs, a.keys.records.close())
 	}
 	errs = append(errs, a.maps.closeStores()...)
-	if a.blobKeys != nil {
-		errs = append(errs, a.blobKeys.sealers.Close())
-	}
 	errs = append(errs, a.Cluster.Close(), a.place.Close())
 	return errors.Join(errs...)
 }

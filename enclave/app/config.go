@@ -102,6 +102,7 @@ func (c *Config) checkAndParse() (*clusterfile.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
 	}
+	file.MinEpoch = max(file.MinEpoch, c.MinEpoch)
 	if c.Policy != "" && !c.SealToSigner { // with SealToSigner, Policy is incomplete until bindToSigner has run
 		p, err := policy.ParseConstraint(c.Policy)
 		if err != nil {
@@ -123,7 +124,7 @@ func (c *Config) program() *startup.Program {
 		Build:          startup.SimulatedBuild{Name: c.Name, Version: c.Version, Signer: c.SimSigner, Product: c.SimProduct, SVN: c.SimSVN},
 		ErrConfig:      ErrConfig,
 		ClusterSource:  "Cluster",
-		MinEpochSource: "Config.MinEpoch",
+		MinEpochSource: "Config.MinEpoch or the cluster file's min_epoch",
 	}
 }
 

@@ -5,7 +5,9 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/internal/lifecycle/outage"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
@@ -45,9 +47,25 @@ func (a *App) watchReadiness(ctx context.Context) {
 	})
 }
 
+// checkBlobs reports an outage only in an app that seals. One that only unseals can go on with the keys that it has.
+func (a *App) checkBlobs() *readiness.Lack {
+	if a.blobKeys == nil {
+		return nil
+	}
+	err := a.blobKeys.ring.Ready()
+	stopsSealing := a.blobKeys.hasSealed.Load() && a.hasApprovers() && !errors.Is(err, workloadkeys.ErrUnconfirmed)
+	if stopsSealing || refusal.KindOf(err).IsVerdict() {
+		return outage.OfCluster(err)
+	}
+	return nil
+}
+
 // checkWrites returns the readiness failure that would make a write fail now, such as a full disk. It returns nil if writes work, and for an
-// app without a database and without maps, which writes nothing.
+// app without a database, maps and blobs, which writes nothing.
 func (a *App) checkWrites(ctx context.Context) *readiness.Lack {
+	if failure := a.checkBlobs(); failure != nil {
+		return failure
+	}
 	if !a.maps.isInUse() {
 		return nil
 	}

@@ -1,11 +1,13 @@
 package app
 
 import (
-	"bytes"
 	"context"
+	"sync/atomic"
+	"time"
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
@@ -15,25 +17,21 @@ import (
 // Seal encrypts a blob. The app, and other code that the policy allows, can open it on any machine with Unseal and the same additional data.
 // Seal uses the newest version of the key, and asks the cluster for that version at most once a second. Approvers cannot retire a version
 // that blobs may need, until the app calls [App.MoveSealed].
+//
+// Outages and revocations affect Seal and Unseal as [github.com/claviger/claviger] describes.
 func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	s, err := a.blobKeys.sealers.ForSealing(ctx)
-	if err != nil {
-		return nil, err
+	if !a.blobKeys.hasSealed.Load() {
+		a.blobKeys.hasSealed.Store(true)
 	}
-	return s.Seal(ctx, plaintext, additionalData)
+	return a.blobKeys.ring.Sealer().Seal(ctx, plaintext, additionalData)
 }
 
 // Unseal decrypts a blob from Seal. It also decrypts the blobs of a build that has handed its data to the policy.
 //
 // Blobs of package claviger open if it was given the app's policy and name. Blobs of package seal need the key name NAME/seal.
 func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
-	h, _ := seal.Inspect(bytes.NewReader(sealed)) // the Sealer reports a bad header
 	return awaitEnabled(ctx, a, func() ([]byte, error) {
-		s, err := a.blobKeys.sealerFor(ctx, h.Constraint)
-		if err != nil {
-			return nil, err
-		}
-		return s.Unseal(ctx, sealed, additionalData)
+		return a.blobKeys.ring.Sealer().Unseal(ctx, sealed, additionalData)
 	})
 }
 
@@ -70,43 +68,38 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 
 // blobKeys are the keys of App.Seal.
 type blobKeys struct {
-	app     *App
-	sealers *blobs.Sealers
+	app       *App
+	ring      *blobs.Ring
+	hasSealed atomic.Bool
 }
 
-func (a *App) newBlobKeys() *blobKeys {
+func (a *App) newBlobKeys() (_ *blobKeys, err error) {
 	b := &blobKeys{app: a}
-	b.sealers = blobs.New(blobs.Config{Keys: a.policyKeys, Name: a.keyName(sealName), Source: b, RecordHold: b.recordHold})
-	return b
-}
-
-// sealerFor returns the Sealer for a blob whose header names the constraint. That is empty if the header is invalid.
-func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Sealer, error) {
-	if constraint == "" || constraint == b.app.Policy {
-		return b.sealers.ForUnsealing(ctx)
+	cfg := blobs.Config{
+		Cluster:          a.Cluster,
+		Keys:             a.policyKeys,
+		Name:             a.keyName(sealName),
+		Log:              a.Log,
+		AddHint:          func(ctx context.Context, err error) error { return a.addAdmissionHint(ctx, a.Policy, err) },
+		RecordHold:       b.recordHold,
+		SealsUnconfirmed: true, // the app's stores notice a lost rotation
 	}
-	if constraint != b.sealers.Inherited() {
-		inherited, err := b.inheritsFrom(ctx, constraint)
-		if err != nil {
-			return nil, err
-		}
-		if !inherited {
-			return b.sealers.ForUnsealing(ctx) // this Sealer explains why the blob is foreign
-		}
+	if a.hasApprovers() {
+		cfg.Inheritance = &inheritedBlobs{app: a}
 	}
-	return b.sealers.ForInherited(ctx, constraint)
+	b.ring, err = blobs.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
 }
 
 // recordHold creates a hold for the app's blobs. That is a record in the cluster which protects their key versions from retirement.
-func (b *blobKeys) recordHold(ctx context.Context) error {
+func (b *blobKeys) recordHold(ctx context.Context, keyState *workloadkeys.Name) error {
 	a := b.app
 	if !a.hasApprovers() {
 		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
 		return nil
-	}
-	keyState, err := a.policyKeys.Name(ctx, a.keyName(sealName))
-	if err != nil {
-		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
 	if !keyState.Recorded() { // the cluster is too old to keep holds
 		return nil
@@ -126,32 +119,42 @@ func (b *blobKeys) recordHold(ctx context.Context) error {
 	return a.addAdmissionHint(ctx, a.Policy, err)
 }
 
-// inheritsFrom reports whether the blobs of a constraint are the app's own, from before a handover. It returns an error while the handover
-// waits for the approvers.
-func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, error) {
-	a := b.app
-	if !a.hasApprovers() {
-		return false, nil
-	}
-	if constraint == a.buildConstraint && a.keys.buildKeys.mayHaveData(sealName) {
-		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
-		return true, nil
-	}
-	keyState, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
-	if err != nil {
-		return false, a.addAdmissionHint(ctx, a.Policy, err)
-	}
-	if keyState.Inherits(constraint, seal.Purpose) {
-		return true, nil
-	}
-	return false, keyState.Waiting() // nil unless the handover waits for the approvers
+// inheritedBlobs implements blobs.Inheritance, for the blobs of a build that has handed its data over to the app's policy.
+type inheritedBlobs struct {
+	app    *App
+	handed *workloadkeys.Name
+	readAt time.Time // when the request for handed began
 }
 
-// Key implements seal.Keys.
-func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
+// Check returns another error than blobkey.ErrOtherConstraint while the handover waits for the approvers.
+func (b *inheritedBlobs) Check(ctx context.Context, constraint string, notBefore time.Time) error {
 	a := b.app
-	if req.Constraint == a.Policy || req.Constraint == a.buildConstraint {
-		return a.Cluster.Key(ctx, b.sealers.PrepareRequest(ctx, req))
+	if constraint == a.buildConstraint && a.keys.buildKeys.mayHaveData(sealName) {
+		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
+		return nil
+	}
+	if b.readAt.Before(notBefore) {
+		began := time.Now()
+		handed, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
+		if err != nil {
+			return a.addAdmissionHint(ctx, a.Policy, err)
+		}
+		b.handed = handed
+		b.readAt = began
+	}
+	if b.handed.Inherits(constraint, seal.Purpose) {
+		return nil
+	}
+	if err := b.handed.Waiting(); err != nil {
+		return err
+	}
+	return blobkey.ErrOtherConstraint
+}
+
+func (b *inheritedBlobs) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
+	a := b.app
+	if req.Constraint == a.buildConstraint {
+		return a.Cluster.Key(ctx, req)
 	}
 
 	// The blob is from another build, so its key must have been handed over.
@@ -159,8 +162,8 @@ func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
 	}
-	if !keyState.Inherits(req.Constraint, req.Purpose) || req.Version.Counter != 1 {
-		return secret.Key{}, api.KeyReply{}, seal.ErrForeign
+	if !keyState.Inherits(req.Constraint, req.Purpose) {
+		return secret.Key{}, api.KeyReply{}, blobkey.ErrOtherConstraint
 	}
 	key, err := keyState.Key(ctx, req.Purpose, req.Version)
 	return key, api.KeyReply{ClusterID: a.place.Cluster.ClusterID, Version: req.Version}, err

@@ -42,7 +42,7 @@ func TestChangedBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	const whole = stream.ChunkSize + stream.Overhead
-	start := len(h.marshal())
+	start := len(h.appendTo(nil))
 
 	for name, at := range map[string]int{"after the header": start, "after a chunk": start + whole, "after two": start + 2*whole} {
 		wantRefused(t, s, "cut "+name, blob[:at], plain, ErrCut)
@@ -105,7 +105,7 @@ func changeHeader(t *testing.T, blob []byte, change func(*Header)) []byte {
 		t.Fatal(err)
 	}
 	change(&h)
-	return append(h.marshal(), blob[len(raw):]...)
+	return append(h.appendTo(nil), blob[len(raw):]...)
 }
 
 // Input that is not a blob is rejected before any large allocation or key request, and the error says what it may be.
@@ -121,7 +121,7 @@ func TestNoBlobs(t *testing.T) {
 	// Each key is a text that the error must contain.
 	for want, raw := range map[string][]byte{
 		"it is empty":       nil,
-		"begins with 68656": []byte("hello world"),
+		"does not begin with CLVSEAL1": []byte("hello world"),
 		"ecrypto.Unseal":    append([]byte{0, 2, 0, 0, 4, 0}, make([]byte, 600)...),
 		"a later release":   []byte("CLVSEAL2 and so on"),
 		"within its header": []byte(Magic),
@@ -147,7 +147,7 @@ func FuzzUnseal(f *testing.F) {
 	f.Add([]byte(Magic))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		h, header, err := readHeader(bytes.NewReader(raw))
-		if err == nil && (!bytes.Equal(h.marshal(), header) || len(header) > MaxHeader) {
+		if err == nil && (!bytes.Equal(h.appendTo(nil), header) || len(header) > MaxHeader) {
 			t.Errorf("%x has two encodings", header)
 		}
 		if got, err := s.Unseal(t.Context(), raw, aad); err == nil && string(got) != "seed" { // each fuzzing process seals its own seed blob, so compare the plaintext

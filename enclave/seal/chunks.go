@@ -1,32 +1,24 @@
 package seal
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 
 	"github.com/claviger/claviger/enclave/internal/stream"
-	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 )
 
-const (
-	label   = "claviger/seal/v1"
-	keySize = 32 // bytes, for AES-256
-)
+// errKeyDropped means that the cache has destroyed a key just after lending it. The caller asks the cache again.
+var errKeyDropped = errors.New("seal: the key was dropped from the cache")
 
 // newBox derives the key of one blob from the cluster's key, and returns the cipher for its chunks. The derivation includes the header
 // and the additional data, so the blob does not open if either is changed.
-func newBox(key secret.Key, header, additionalData []byte) (*stream.Box, error) {
-	digest := sha256.Sum256(framing.Fields(label, header, additionalData))
-	blobKey, err := key.Derive(label+"/"+hex.EncodeToString(digest[:]), keySize)
-	if err != nil {
-		return nil, err
+func newBox(key *blobkey.Key, header, additionalData []byte) (*stream.Box, error) {
+	var blobKey [blobkey.Size]byte
+	defer clear(blobKey[:])
+	if !key.Derive(&blobKey, header, additionalData) {
+		return nil, errKeyDropped
 	}
-	defer blobKey.Destroy()
-	raw := blobKey.Reveal()
-	defer clear(raw)
-	return stream.NewBox(raw)
+	return stream.NewBox(blobKey[:])
 }
 
 // wrapStreamError turns a decryption error into a *BlobError that names the blob's key. It returns I/O errors unchanged.

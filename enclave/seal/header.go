@@ -2,10 +2,13 @@ package seal
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"io"
 
+	"github.com/claviger/claviger/enclave/internal/stream"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -37,9 +40,11 @@ func (h *Header) String() string {
 	return fmt.Sprintf("%.150s, key %s, version %d.%d", h.Constraint, h.Name, h.Version.Generation, h.Version.Counter)
 }
 
-// marshal returns the canonical encoding of a header.
-func (h *Header) marshal() []byte {
-	b := make([]byte, 0, fixedSize+len(h.Constraint)+len(h.Name)+saltSize)
+// size returns the length of the header's encoding.
+func (h *Header) size() int { return fixedSize + len(h.Constraint) + len(h.Name) + saltSize }
+
+// appendTo appends the canonical encoding of a header.
+func (h *Header) appendTo(b []byte) []byte {
 	b = append(b, Magic...)
 	b = append(b, h.ClusterID[:]...)
 	b = binary.BigEndian.AppendUint64(b, h.Version.Generation)
@@ -61,77 +66,139 @@ func Inspect(r io.Reader) (Header, error) {
 
 // readHeader reads and validates a header. It also returns the header's bytes.
 func readHeader(r io.Reader) (Header, []byte, error) {
-	raw := make([]byte, fixedSize, fixedSize+256) // with capacity for the rest of a typical header
-	n, err := io.ReadFull(r, raw)
-	if n < len(Magic) || string(raw[:len(Magic)]) != Magic {
-		if err != nil && err != io.EOF && err != io.ErrUnexpectedEOF {
-			return Header{}, nil, err
-		}
-		return Header{}, nil, explainWrongMagic(raw[:n])
-	}
+	raw, err := readMore(r, make([]byte, 0, fixedSize+256), fixedSize) // with capacity for the rest of a typical header
 	if err != nil {
-		return Header{}, nil, explainShortHeader(err)
+		return Header{}, nil, err
+	}
+	constraintLen, nameLen, err := parseLengths(raw)
+	if err != nil {
+		return Header{}, nil, err
+	}
+	raw, err = readMore(r, raw, constraintLen+nameLen+saltSize)
+	if err != nil {
+		return Header{}, nil, err
+	}
+	h, err := parseHeader(raw, "", "")
+	return h, raw, err
+}
+
+// readMore appends n bytes from r, or fewer if r ends. Unlike io.ReadFull, it tells the end of a short file from a broken download,
+// which fails with io.ErrUnexpectedEOF.
+func readMore(r io.Reader, b []byte, n int) ([]byte, error) {
+	filled := len(b)
+	b = append(b, make([]byte, n)...)
+	for filled < len(b) {
+		count, err := r.Read(b[filled:])
+		filled += count
+		if err == io.EOF {
+			break
+		}
+		if err != nil && filled < len(b) {
+			return nil, stream.InputError(err)
+		}
+	}
+	return b[:filled], nil
+}
+
+var errShortHeader = fmt.Errorf("%w: the file ends within its header", ErrFormat)
+
+// parseLengths checks the fixed part of a header, and returns the lengths of its constraint and its key name.
+func parseLengths(raw []byte) (constraintLen, nameLen int, _ error) {
+	if !bytes.HasPrefix(raw, []byte(Magic)) {
+		return 0, 0, explainWrongMagic(raw[:min(len(raw), fixedSize)])
+	}
+	if len(raw) < fixedSize {
+		return 0, 0, errShortHeader
+	}
+	constraintLen = int(binary.BigEndian.Uint16(raw[fixedSize-4:]))
+	nameLen = int(binary.BigEndian.Uint16(raw[fixedSize-2:]))
+	if constraintLen > api.MaxConstraint || nameLen > api.MaxName {
+		return 0, 0, fmt.Errorf("%w: its header says that a constraint of %d bytes and a name of %d follow",
+			ErrFormat, constraintLen, nameLen)
+	}
+	return constraintLen, nameLen, nil
+}
+
+// parseHeader accepts only a header that Seal could have written. So each header has exactly one encoding, and its strings are safe
+// to print. The expected constraint and name are either empty or valid, so a header that has both needs no check of its text.
+func parseHeader(raw []byte, expectedConstraint, expectedName string) (Header, error) {
+	constraintLen, nameLen, err := parseLengths(raw)
+	if err != nil {
+		return Header{}, err
+	}
+	if len(raw) < fixedSize+constraintLen+nameLen+saltSize {
+		return Header{}, errShortHeader
 	}
 
-	var h Header
+	h := Header{Constraint: expectedConstraint, Name: expectedName}
 	fields := raw[len(Magic):]
 	copy(h.ClusterID[:], fields)
 	fields = fields[len(h.ClusterID):]
 	h.Version.Generation = binary.BigEndian.Uint64(fields)
 	h.Version.Counter = binary.BigEndian.Uint64(fields[8:])
-	fields = fields[16:]
-	copy(h.Version.GenerationID[:], fields)
-	fields = fields[len(h.Version.GenerationID):]
-	constraintLen := int(binary.BigEndian.Uint16(fields))
-	nameLen := int(binary.BigEndian.Uint16(fields[2:]))
-	if constraintLen > api.MaxConstraint || nameLen > api.MaxName {
-		return Header{}, nil, fmt.Errorf("%w: its header says that a constraint of %d bytes and a name of %d follow",
-			ErrFormat, constraintLen, nameLen)
-	}
+	copy(h.Version.GenerationID[:], fields[16:])
+	fields = raw[fixedSize:]
+	constraint := fields[:constraintLen]
+	name := fields[constraintLen:][:nameLen]
+	copy(h.salt[:], fields[constraintLen+nameLen:])
 
-	rest := make([]byte, constraintLen+nameLen+saltSize)
-	if _, err := io.ReadFull(r, rest); err != nil {
-		return Header{}, nil, explainShortHeader(err)
+	isExpected := expectedName != "" && string(constraint) == expectedConstraint && string(name) == expectedName
+	if !isExpected {
+		h.Constraint = string(constraint)
+		h.Name = string(name)
+		if err := h.checkText(); err != nil {
+			return h, err
+		}
 	}
-	saltStart := constraintLen + nameLen
-	h.Constraint = string(rest[:constraintLen])
-	h.Name = string(rest[constraintLen:saltStart])
-	copy(h.salt[:], rest[saltStart:])
-	return h, append(raw, rest...), h.validate()
+	if h.ClusterID.IsZero() || h.Version.Generation == 0 || h.Version.Counter == 0 {
+		return h, fmt.Errorf("%w: it does not identify its key", ErrFormat)
+	}
+	return h, nil
 }
 
-// validate accepts only a header that Seal could have written. So each header has exactly one encoding, and its strings are safe to print.
-func (h *Header) validate() error {
+func (h *Header) checkText() error {
 	c, err := policy.ParseConstraint(h.Constraint)
-	switch {
-	case err != nil || c.String() != h.Constraint:
+	if err != nil || c.String() != h.Constraint {
 		return fmt.Errorf("%w: its constraint is invalid", ErrFormat)
-	case !api.ValidName(h.Name):
+	}
+	if !api.ValidName(h.Name) {
 		return fmt.Errorf("%w: its key has no valid name", ErrFormat)
-	case h.ClusterID.IsZero() || h.Version.Generation == 0 || h.Version.Counter == 0:
-		return fmt.Errorf("%w: it does not identify its key", ErrFormat)
 	}
 	return nil
 }
 
-// explainShortHeader turns an end of file within the header into ErrFormat. It returns other errors unchanged.
-func explainShortHeader(err error) error {
-	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		return fmt.Errorf("%w: the file ends within its header", ErrFormat)
-	}
-	return err
-}
-
-// explainWrongMagic returns an ErrFormat for input that does not begin with Magic, with a guess at what the input is.
-func explainWrongMagic(raw []byte) error {
+// explainWrongMagic returns an ErrFormat for input that does not begin with Magic, with a guess at what the input is. The error quotes
+// nothing, because the input may be plaintext that was not sealed yet.
+func explainWrongMagic(start []byte) error {
+	const wholeGroups = 6 // the bytes of Magic whose Base64 does not depend on what follows
+	base64Magic := base64.StdEncoding.AppendEncode(nil, []byte(Magic[:wholeGroups]))
+	hexMagic := hex.AppendEncode(nil, []byte(Magic))
+	withoutHexPrefix := bytes.TrimLeft(bytes.ToLower(start), `\0x`) // PostgreSQL prints \x, and other databases 0x
 	switch {
-	case len(raw) == 0:
+	case len(start) == 0:
 		return fmt.Errorf("%w: it is empty", ErrFormat)
-	case bytes.HasPrefix(raw, []byte(Magic[:len(Magic)-1])): // only the version digit differs
+	case bytes.HasPrefix([]byte(Magic), start):
+		return errShortHeader
+	case bytes.HasPrefix(start, []byte(Magic[:len(Magic)-1])): // only the version digit differs
 		return fmt.Errorf("%w of this version: a later release of claviger made it", ErrFormat)
-	case len(raw) > 4 && raw[1] < 8 && raw[2] == 0 && raw[3] == 0:
-		// A blob of ecrypto begins with the length of the SGX key information, which is a small little-endian 32-bit number.
+	case bytes.HasPrefix(start, base64Magic):
+		return fmt.Errorf("%w: it is a blob in Base64, so decode it first", ErrFormat)
+	case bytes.HasPrefix(withoutHexPrefix, hexMagic):
+		return fmt.Errorf("%w: it is a blob in hex, so decode it first", ErrFormat)
+	case len(bytes.TrimLeft(start, "\x00")) == 0:
+		return fmt.Errorf("%w: it begins with zeros, as a file does after a crash or an unfinished copy", ErrFormat)
+	case mayBeOfEcrypto(start):
 		return fmt.Errorf("%w: if EGo's ecrypto created it, open it with ecrypto.Unseal on the machine that sealed it, then seal it again", ErrFormat)
 	}
-	return fmt.Errorf("%w: it begins with %.8x", ErrFormat, raw)
+	return fmt.Errorf("%w: it does not begin with %s", ErrFormat, Magic)
+}
+
+// mayBeOfEcrypto reports whether the input begins with the length of SGX's key information, which is a small little-endian number.
+func mayBeOfEcrypto(start []byte) bool {
+	const maxKeyInfo = 2 << 10
+	if len(start) <= 4 {
+		return false
+	}
+	length := binary.LittleEndian.Uint32(start)
+	return length > 0 && length < maxKeyInfo
 }

@@ -2,11 +2,12 @@ package seal
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/internal/lifecycle/keyroot"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -16,9 +17,11 @@ const maxKeys = 64
 
 // keyring caches the cluster's keys for a limited time. Only one caller at a time requests a given key, and the others wait for its result.
 type keyring struct {
-	source Keys
-	ttl    time.Duration
-	clock  func() time.Time
+	source      Keys
+	constraints []string
+	name        string
+	ttl         time.Duration
+	clock       func() time.Time
 
 	mu         sync.Mutex // guards the following fields
 	cached     map[api.KeyRequest]cachedKey
@@ -28,15 +31,8 @@ type keyring struct {
 
 // cachedKey is an entry of the cache.
 type cachedKey struct {
-	key       secret.Key
-	origin    keyOrigin
+	key       *blobkey.Key
 	expiresAt time.Time
-}
-
-// keyOrigin identifies the cluster and the version that a key comes from.
-type keyOrigin struct {
-	cluster api.ID
-	version api.Version
 }
 
 // fetchLock serializes the requests for one key. It exists only while a goroutine holds it or waits for it.
@@ -45,13 +41,15 @@ type fetchLock struct {
 	users int // guarded by keyring.mu
 }
 
-func newKeyring(cfg *Config) *keyring {
+func newKeyring(cfg *Config, constraints []string, name string) *keyring {
 	k := &keyring{
-		source:     cfg.Keys,
-		ttl:        cfg.Keep,
-		clock:      cfg.Clock,
-		cached:     map[api.KeyRequest]cachedKey{},
-		fetchLocks: map[api.KeyRequest]*fetchLock{},
+		source:      cfg.Keys,
+		constraints: constraints,
+		name:        name,
+		ttl:         cfg.Keep,
+		clock:       cfg.Clock,
+		cached:      map[api.KeyRequest]cachedKey{},
+		fetchLocks:  map[api.KeyRequest]*fetchLock{},
 	}
 	if k.ttl <= 0 {
 		k.ttl = DefaultKeep
@@ -62,31 +60,42 @@ func newKeyring(cfg *Config) *keyring {
 	return k
 }
 
-// get returns a copy of a key, from the cache or else from the cluster. The caller destroys it.
-func (k *keyring) get(ctx context.Context, req api.KeyRequest) (secret.Key, keyOrigin, error) {
-	if key, origin, err := k.findCached(req); err != nil || !key.IsZero() {
-		return key, origin, err
+// ForSealing implements blobkey.Cache.
+func (k *keyring) ForSealing(ctx context.Context) (*blobkey.Key, error) {
+	var newest api.Version // the zero version requests the newest key
+	return k.get(ctx, k.constraints[0], newest)
+}
+
+// ForUnsealing implements blobkey.Cache.
+func (k *keyring) ForUnsealing(ctx context.Context, constraint string, v api.Version) (*blobkey.Key, error) {
+	if !slices.Contains(k.constraints, constraint) {
+		return nil, blobkey.ErrOtherConstraint
+	}
+	return k.get(ctx, constraint, v)
+}
+
+// get returns a key from the cache, or else from the cluster.
+func (k *keyring) get(ctx context.Context, constraint string, v api.Version) (*blobkey.Key, error) {
+	req := api.KeyRequest{Constraint: constraint, Name: k.name, Purpose: Purpose, Version: v}
+	if key, err := k.findCached(req); err != nil || key != nil {
+		return key, err
 	}
 	unlock, err := k.lockFetch(ctx, req)
 	if err != nil {
-		return secret.Key{}, keyOrigin{}, err
+		return nil, err
 	}
 	defer unlock()
 	// Another caller may have fetched the key while this one waited for the lock.
-	if key, origin, err := k.findCached(req); err != nil || !key.IsZero() {
-		return key, origin, err
+	if key, err := k.findCached(req); err != nil || key != nil {
+		return key, err
 	}
 
 	key, reply, err := k.fetch(ctx, req)
 	if err != nil {
-		return secret.Key{}, keyOrigin{}, err
+		return nil, err
 	}
 	defer key.Destroy()
-	identified := !reply.ClusterID.IsZero() && reply.Version.Generation != 0 && reply.Version.Counter != 0
-	if key.Len() != keySize || !identified {
-		return secret.Key{}, keyOrigin{}, errNoKey
-	}
-	return k.addToCache(req, key, keyOrigin{reply.ClusterID, reply.Version})
+	return k.addToCache(req, key, &reply)
 }
 
 // fetch asks the cluster. A request without a version is for a new blob.
@@ -128,46 +137,44 @@ func (k *keyring) lockFetch(ctx context.Context, req api.KeyRequest) (unlock fun
 	}
 }
 
-// findCached returns a copy of a cached key, or the zero key if it is missing or has expired.
-func (k *keyring) findCached(req api.KeyRequest) (secret.Key, keyOrigin, error) {
+// findCached returns a cached key, or nil if it is missing or has expired.
+func (k *keyring) findCached(req api.KeyRequest) (*blobkey.Key, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
-		return secret.Key{}, keyOrigin{}, ErrClosed
+		return nil, ErrClosed
 	}
 	entry, ok := k.cached[req]
 	if !ok {
-		return secret.Key{}, keyOrigin{}, nil
+		return nil, nil
 	}
 	if !k.clock().Before(entry.expiresAt) {
 		k.evict(req)
-		return secret.Key{}, keyOrigin{}, nil
+		return nil, nil
 	}
-	key, err := cloneKey(entry.key)
-	return key, entry.origin, err
+	return entry.key, nil
 }
 
-// addToCache caches a key, and returns a copy of it. The key is cached both under the request and under the exact version from the
-// reply, because its blobs name that version.
-func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, origin keyOrigin) (secret.Key, keyOrigin, error) {
+// addToCache caches copies of a key, and returns one of them. The key is cached both under the request and under the exact version
+// from the reply, because its blobs name that version.
+func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, reply *api.KeyReply) (cached *blobkey.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
-		return secret.Key{}, keyOrigin{}, ErrClosed
+		return nil, ErrClosed
 	}
 	exact := req
-	exact.Version = origin.version
+	exact.Version = reply.Version
 	for _, r := range []api.KeyRequest{req, exact} {
-		cacheCopy, err := cloneKey(key)
+		cached, err = blobkey.New(key, reply)
 		if err != nil {
-			return secret.Key{}, keyOrigin{}, err
+			return nil, err
 		}
 		k.evict(r)
 		k.evictIfFull()
-		k.cached[r] = cachedKey{key: cacheCopy, origin: origin, expiresAt: k.clock().Add(k.ttl)}
+		k.cached[r] = cachedKey{key: cached, expiresAt: k.clock().Add(k.ttl)}
 	}
-	out, err := cloneKey(key)
-	return out, origin, err
+	return cached, nil
 }
 
 // evictIfFull makes space for one more key, by evicting those that expire first. The caller holds mu.
@@ -193,21 +200,12 @@ func (k *keyring) evict(req api.KeyRequest) {
 	}
 }
 
-func (k *keyring) close() {
+// Close implements blobkey.Cache.
+func (k *keyring) Close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
 	for r := range k.cached {
 		k.evict(r)
 	}
-}
-
-func cloneKey(key secret.Key) (secret.Key, error) {
-	raw := key.Reveal()
-	defer clear(raw)
-	out, err := secret.New(raw)
-	if err != nil {
-		return secret.Key{}, fmt.Errorf("seal: %w", err)
-	}
-	return out, nil
 }

@@ -1,17 +1,16 @@
 package seal
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
 	"github.com/claviger/claviger/enclave/internal/stream"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -54,7 +53,7 @@ type Config struct {
 type Sealer struct {
 	constraints []string // canonical
 	name        string
-	keys        *keyring
+	keys        blobkey.Cache
 }
 
 // New returns a Sealer. It does not contact the cluster yet.
@@ -62,7 +61,7 @@ func New(cfg Config) (*Sealer, error) {
 	if cfg.Keys == nil {
 		return nil, fmt.Errorf("%w: Keys is nil; set it to a client from package kds/client", ErrConfig)
 	}
-	s := &Sealer{name: cfg.Name, keys: newKeyring(&cfg)}
+	s := &Sealer{name: cfg.Name}
 	if s.name == "" {
 		s.name = DefaultName
 	}
@@ -79,57 +78,66 @@ func New(cfg Config) (*Sealer, error) {
 		}
 		s.constraints = append(s.constraints, c.String())
 	}
+	if cache, ok := cfg.Keys.(blobkey.Cache); ok {
+		s.keys = cache
+	} else {
+		s.keys = newKeyring(&cfg, s.constraints, s.name)
+	}
 	return s, nil
 }
 
 // Close destroys all cached keys. Further calls fail with ErrClosed, but existing readers and writers keep working.
 func (s *Sealer) Close() error {
-	s.keys.close()
+	s.keys.Close()
 	return nil
 }
 
 // Seal encrypts plaintext with the newest key of the first constraint. The additional data, which may be nil, is not stored in the blob,
 // and Unseal needs the same value. Use it to bind a blob to its context, such as a file name or a row's id.
+// The blob is binary, and about 220 bytes longer than a short plaintext.
 //
 // Under a policy, the key of new blobs changes only when the policy's keys are rotated. Under any other constraint, it changes when
 // the cluster is recovered.
 func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	header, box, err := s.startBlob(ctx, additionalData)
+	chunks := len(plaintext)/stream.ChunkSize + 1
+	header, box, err := s.startBlob(ctx, additionalData, len(plaintext)+chunks*stream.Overhead)
 	if err != nil {
 		return nil, err
 	}
-	chunks := len(plaintext)/stream.ChunkSize + 1
-	blob := make([]byte, 0, len(header)+len(plaintext)+chunks*stream.Overhead)
-	blob = append(blob, header...)
-	return box.SealAll(blob, plaintext), nil
+	return box.SealAll(header, plaintext), nil
 }
 
-// startBlob returns the header of a new blob, and the cipher for its chunks.
-func (s *Sealer) startBlob(ctx context.Context, additionalData []byte) ([]byte, *stream.Box, error) {
-	var newest api.Version // the zero version requests the newest key
-	key, origin, err := s.keys.get(ctx, s.keyRequest(s.constraints[0], newest))
-	if err != nil {
-		return nil, nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
+// startBlob returns the header of a new blob, with capacity for a body of the given size, and the cipher for its chunks.
+func (s *Sealer) startBlob(ctx context.Context, additionalData []byte, bodySize int) ([]byte, *stream.Box, error) {
+	for {
+		key, err := s.keys.ForSealing(ctx)
+		if err != nil {
+			return nil, nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
+		}
+		h := Header{ClusterID: key.Cluster, Constraint: s.constraints[0], Name: s.name, Version: key.Version}
+		if _, err := rand.Read(h.salt[:]); err != nil {
+			return nil, nil, err
+		}
+		header := h.appendTo(make([]byte, 0, h.size()+bodySize))
+		box, err := newBox(key, header, additionalData)
+		if !errors.Is(err, errKeyDropped) {
+			return header, box, err
+		}
 	}
-	defer key.Destroy()
-	h := Header{ClusterID: origin.cluster, Constraint: s.constraints[0], Name: s.name, Version: origin.version}
-	if _, err := rand.Read(h.salt[:]); err != nil {
-		return nil, nil, err
-	}
-	header := h.marshal()
-	box, err := newBox(key, header, additionalData)
-	return header, box, err
 }
 
 // Unseal decrypts a blob that was sealed with the same additional data. If the input has a valid header but does not open, the error is a
 // *BlobError.
 func (s *Sealer) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
-	rest := bytes.NewReader(sealed)
-	h, box, err := s.openBlob(ctx, rest, additionalData)
+	h, err := parseHeader(sealed, s.constraints[0], s.name)
 	if err != nil {
 		return nil, err
 	}
-	body := sealed[len(sealed)-rest.Len():] // what follows the header
+	header, body := sealed[:h.size()], sealed[h.size():]
+	box, err := s.openBlob(ctx, &h, header, additionalData)
+	if err != nil {
+		return nil, &BlobError{h, err}
+	}
 	out, err := box.OpenAll(make([]byte, 0, max(0, len(body)-stream.Overhead)), body)
 	if err != nil {
 		return nil, h.wrapStreamError(err)
@@ -137,44 +145,35 @@ func (s *Sealer) Unseal(ctx context.Context, sealed, additionalData []byte) ([]b
 	return out, nil
 }
 
-// openBlob reads the header of a blob, fetches its key, and returns the cipher for its chunks.
-func (s *Sealer) openBlob(ctx context.Context, r io.Reader, additionalData []byte) (Header, *stream.Box, error) {
-	h, header, err := readHeader(r)
-	if err != nil {
-		return Header{}, nil, err
+// openBlob fetches the key of a blob, and returns the cipher for its chunks.
+func (s *Sealer) openBlob(ctx context.Context, h *Header, header, additionalData []byte) (*stream.Box, error) {
+	if h.Name != s.name {
+		return nil, s.explainForeign(h)
 	}
-	if err := s.checkOwnBlob(&h); err != nil {
-		return h, nil, &BlobError{h, err}
+	for {
+		key, err := s.keys.ForUnsealing(ctx, h.Constraint, h.Version)
+		if errors.Is(err, blobkey.ErrOtherConstraint) {
+			return nil, s.explainForeign(h)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if key.Cluster != h.ClusterID {
+			return nil, fmt.Errorf("%w: it belongs to cluster %s, but the keys come from cluster %s", ErrForeign, h.ClusterID, key.Cluster)
+		}
+		box, err := newBox(key, header, additionalData)
+		if !errors.Is(err, errKeyDropped) {
+			return box, err
+		}
 	}
-
-	key, origin, err := s.keys.get(ctx, s.keyRequest(h.Constraint, h.Version))
-	if err != nil {
-		return h, nil, &BlobError{h, err}
-	}
-	defer key.Destroy()
-	if origin.cluster != h.ClusterID {
-		err := fmt.Errorf("%w: it belongs to cluster %s, but the keys come from cluster %s", ErrForeign, h.ClusterID, origin.cluster)
-		return h, nil, &BlobError{h, err}
-	}
-	box, err := newBox(key, header, additionalData)
-	return h, box, err
 }
 
-// checkOwnBlob returns an ErrForeign that names the difference, unless the Sealer accepts the blob's constraint and key name.
-func (s *Sealer) checkOwnBlob(h *Header) error {
+// explainForeign returns an ErrForeign that says how a blob's constraint or key name differs from the Sealer's.
+func (s *Sealer) explainForeign(h *Header) error {
 	if !slices.Contains(s.constraints, h.Constraint) {
 		return fmt.Errorf("%w: it opens only blobs under %.300q, because code that satisfies another constraint could have forged the blob",
 			ErrForeign, s.constraints)
 	}
-	if h.Name != s.name {
-		return fmt.Errorf("%w: the blob has the key name %s instead of %s; open it under the name that sealed it "+
-			"(claviger.Open and apps use NAME/seal, and package seal uses Config.Name)", ErrForeign, h.Name, s.name)
-	}
-	return nil
+	return fmt.Errorf("%w: the blob has the key name %s instead of %s; open it under the name that sealed it "+
+		"(claviger.Open and apps use NAME/seal, and package seal uses Config.Name)", ErrForeign, h.Name, s.name)
 }
-
-func (s *Sealer) keyRequest(constraint string, v api.Version) api.KeyRequest {
-	return api.KeyRequest{Constraint: constraint, Name: s.name, Purpose: Purpose, Version: v}
-}
-
-var errNoKey = errors.New("the cluster's response does not contain a 32-byte key")

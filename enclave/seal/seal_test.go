@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/internal/stream"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -195,18 +196,19 @@ func TestKeysAreCached(t *testing.T) {
 		if n := c.countRequests(); n != 1 {
 			t.Errorf("%d key requests, want 1", n)
 		}
+		ring := s.keys.(*keyring)
 		for i := range 3 * maxKeys { // versions that exist
 			c.counter = uint64(i + 1)
-			if _, _, err := s.keys.get(t.Context(), s.keyRequest(orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id})); err != nil {
+			if _, err := ring.get(t.Context(), orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if n := len(s.keys.cached); n > maxKeys {
+		if n := len(ring.cached); n > maxKeys {
 			t.Errorf("%d keys in memory", n)
 		}
 		s.Close()
-		if _, err := s.Seal(t.Context(), nil, nil); !errors.Is(err, ErrClosed) || len(s.keys.cached) != 0 {
-			t.Errorf("closed: %v, %d keys", err, len(s.keys.cached))
+		if _, err := s.Seal(t.Context(), nil, nil); !errors.Is(err, ErrClosed) || len(ring.cached) != 0 {
+			t.Errorf("closed: %v, %d keys", err, len(ring.cached))
 		}
 	})
 }
@@ -235,8 +237,8 @@ func TestSealFailsOnReplyWithoutValidKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, k := range map[string]cannedKeys{"nothing": {}, "a short key": {short, api.KeyReply{ClusterID: api.ID{1}, Version: api.Version{Generation: 1, Counter: 1}}}} {
-		if b, err := newTestSealer(t, k, orders).Seal(t.Context(), nil, nil); !errors.Is(err, errNoKey) || b != nil {
-			t.Errorf("%s: Seal = %x, %v; want errNoKey", name, b, err)
+		if b, err := newTestSealer(t, k, orders).Seal(t.Context(), nil, nil); !errors.Is(err, blobkey.ErrNoKey) || b != nil {
+			t.Errorf("%s: Seal = %x, %v; want blobkey.ErrNoKey", name, b, err)
 		}
 	}
 }
@@ -325,8 +327,12 @@ func sealVector(t *testing.T, v *vector, plain []byte) []byte {
 	}
 	h := v.Header
 	copy(h.salt[:], decodeHex(t, v.Salt))
-	header := h.marshal()
-	box, err := newBox(key, header, decodeHex(t, v.AdditionalData))
+	header := h.appendTo(nil)
+	cached, err := blobkey.New(key, &api.KeyReply{ClusterID: h.ClusterID, Version: h.Version})
+	if err != nil {
+		t.Fatal(err)
+	}
+	box, err := newBox(cached, header, decodeHex(t, v.AdditionalData))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -144,17 +144,21 @@ var importTable = map[string]rule{
 	"internal/lifecycle/admission": {may: []string{
 		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "policy",
 	}},
-	"internal/lifecycle/blobs": {may: []string{"enclave/seal", "internal/lifecycle/workloadkeys", "kds/api"}},
+	"internal/lifecycle/blobkey": {may: []string{"enclave/secret", "kds/api"}},
+	"internal/lifecycle/blobs": {may: []string{
+		"enclave/seal", "enclave/secret", "internal/lifecycle/blobkey", "internal/lifecycle/keyroot",
+		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/client",
+	}},
 
 	".": {may: []string{"enclave/seal", "internal/sealing"}},
 	"internal/sealing": {may: []string{
 		"attest/ratls", "enclave/seal", "enclave/secret", "internal/lifecycle/blobs", "internal/lifecycle/holder",
 		"internal/lifecycle/workloadkeys", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
-		"internal/startup", "kds/api", "kds/client",
+		"internal/startup", "kds/api", "kds/client", "kds/derive",
 	}},
 	"internal/startup": {may: []string{
 		"attest/ratls", "internal/lifecycle/admission", "internal/lifecycle/holder", "internal/platform",
-		"internal/platform/clusterfile", "internal/vsock", "kds/api", "policy",
+		"internal/platform/clusterfile", "internal/refusal", "internal/vsock", "kds/api", "kds/client", "policy",
 	}, sim: true}, // the build tags ego and nosim leave the simulator out
 
 	"internal/lifecycle/workloadkeys":                  {may: []string{"enclave/secret", "kds/api", "kds/client"}},
@@ -287,8 +291,8 @@ var importTable = map[string]rule{
 	"enclave/persist/internal/space":     {pure: true},
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal": {may: []string{
-		"attest", "enclave", "enclave/internal/stream", "enclave/secret", "internal/lifecycle/keyroot",
-		"kds/api", "policy",
+		"attest", "enclave", "enclave/internal/stream", "enclave/secret", "internal/lifecycle/blobkey",
+		"internal/lifecycle/keyroot", "kds/api", "policy",
 	}},
 	"enclave/persist/persisttest": {may: []string{"enclave/persist"}},
 	"enclave/functions": {may: []string{

@@ -27,7 +27,7 @@ var (
 		"internal/refusal",
 	}
 	trustedByHolders = []string{
-		"enclave/internal/stream", "enclave/seal", "internal/lifecycle/holder",
+		"enclave/internal/stream", "enclave/seal", "internal/lifecycle/blobkey", "internal/lifecycle/holder",
 		"internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client",
 	}
 	trustedBy = map[string][]string{

@@ -33,12 +33,15 @@ var (
 	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, workloadkeys.ErrWaiting, errNotFound}
 	repairErrors  = []error{workloadkeys.ErrUnconfirmed, workloadkeys.ErrConflict, workloadkeys.ErrAmbiguous}
 	outageErrors  = []error{
-		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated, workloadkeys.ErrNoRoom, workloadkeys.ErrNoHolds,
+		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated, workloadkeys.ErrNoHolds,
 		ratls.ErrAttest, ratls.ErrEpoch, ratls.ErrClusterID, ratls.ErrALPN, ratls.ErrLeaf, ratls.ErrSameKey,
 		ratls.ErrNoEvidence, ratls.ErrEvidence, ratls.ErrUnbound, ratls.ErrFrame, ratls.ErrFrameSize,
 		&api.Problem{Code: api.CodeEnded}, &api.Problem{Code: api.CodeInternal}, &api.Problem{Code: api.CodeQuota},
 	}
 )
+
+const fullPolicyAdvice = "Each name of Key and Identity is recorded for good, so derive the keys of tenants from one key. " +
+	"The approvers can list the names with 'claviger key inventory'"
 
 // explainError makes an error of the lower layers match one of this package's errors. It returns nil and all other errors unchanged,
 // such as those of a blob, of a cancelled context, or of the caller's own reader.
@@ -49,9 +52,12 @@ func (k *Keys) explainError(ctx context.Context, err error) error {
 	case matchesAny(err, seal.ErrClosed, client.ErrClosed):
 		return ErrClosed
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && matchesAny(err, ctx.Err(), context.Cause(ctx)):
-		return fmt.Errorf("%w at %s: %w", ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
+		return fmt.Errorf("%w at %s (if its nodes have moved, set CLAVIGER_ENDPOINTS): %w",
+			ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
 	case refusal.KindOf(err).IsVerdict():
-		return withKind(ErrDenied, k.addAdmissionHint(ctx, err))
+		return withKind(ErrDenied, err)
+	case errors.Is(err, workloadkeys.ErrNoRoom):
+		return fmt.Errorf("%w: %w. %s", ErrConfig, err, fullPolicyAdvice)
 	case matchesAny(err, repairErrors...):
 		return withKind(ErrUnconfirmed, err)
 	case matchesAny(err, versionErrors...), hasOtherRoot(err):
@@ -67,7 +73,7 @@ func (k *Keys) explainOpenError(ctx context.Context, err error) error {
 	if matchesAny(err, ErrConfig, errNotFound) {
 		return withKind(ErrConfig, k.addAdmissionHint(ctx, err))
 	}
-	return k.explainError(ctx, err)
+	return k.explainError(ctx, k.addAdmissionHint(ctx, err))
 }
 
 func (k *Keys) addAdmissionHint(ctx context.Context, err error) error {

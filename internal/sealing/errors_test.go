@@ -33,7 +33,7 @@ func TestRefusalsOfAKeyNameMatchAnExportedError(t *testing.T) {
 	t.Parallel()
 	k := &Keys{}
 	for _, c := range []struct{ cause, want error }{
-		{workloadkeys.ErrNoRoom, ErrUnavailable},
+		{workloadkeys.ErrNoRoom, ErrConfig},
 		{workloadkeys.ErrNoHolds, ErrUnavailable},
 		{workloadkeys.ErrWaiting, ErrKeyVersion},
 		{&workloadkeys.OtherRootError{Held: api.Version{Generation: 2, Counter: 1}}, ErrKeyVersion},

@@ -1,14 +1,18 @@
 package sealing
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
+
+	"filippo.io/age"
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/derive"
 )
 
 // maxKeyName leaves space for the longest program name within api.MaxName.
@@ -20,63 +24,112 @@ func (k *Keys) rawKeyName(name string) string { return k.name + "/key/" + name }
 
 // Seal implements claviger.Keys.Seal.
 func (k *Keys) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	sealer, err := k.sealerForSealing(ctx)
-	if err != nil {
-		return nil, k.explainError(ctx, err)
-	}
-	blob, err := sealer.Seal(ctx, plaintext, additionalData)
+	blob, err := k.ring.Sealer().Seal(ctx, plaintext, additionalData)
 	return blob, k.explainError(ctx, err)
 }
 
 // Unseal implements claviger.Keys.Unseal.
 func (k *Keys) Unseal(ctx context.Context, blob, additionalData []byte) ([]byte, error) {
-	sealer, err := k.sealerForUnsealing(ctx)
-	if err != nil {
-		return nil, k.explainError(ctx, err)
+	if k.closed.Load() { // also for a blob that is refused without a key
+		return nil, ErrClosed
 	}
-	plaintext, err := sealer.Unseal(ctx, blob, additionalData)
+	plaintext, err := k.ring.Sealer().Unseal(ctx, blob, additionalData)
 	return plaintext, k.explainError(ctx, err)
 }
 
 // Writer implements claviger.Keys.Writer.
 func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte) (io.WriteCloser, error) {
-	sealer, err := k.sealerForSealing(ctx)
-	if err != nil {
-		return nil, k.explainError(ctx, err)
-	}
-	w, err := sealer.Writer(ctx, dst, additionalData)
+	w, err := k.ring.Sealer().Writer(ctx, dst, additionalData)
 	return w, k.explainError(ctx, err)
 }
 
 // Reader implements claviger.Keys.Reader.
 func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte) (io.Reader, error) {
-	sealer, err := k.sealerForUnsealing(ctx)
-	if err != nil {
-		return nil, k.explainError(ctx, err)
+	if k.closed.Load() {
+		return nil, ErrClosed
 	}
-	r, err := sealer.Reader(ctx, src, additionalData)
+	r, err := k.ring.Sealer().Reader(ctx, src, additionalData)
 	return r, k.explainError(ctx, err)
+}
+
+// Outdated implements claviger.Keys.Outdated.
+func (k *Keys) Outdated(ctx context.Context, blob []byte) (bool, error) {
+	if k.closed.Load() {
+		return false, ErrClosed
+	}
+	h, err := seal.Inspect(bytes.NewReader(blob))
+	if err != nil {
+		return false, err
+	}
+	if h.Constraint != k.policyKeys.Constraint() || h.Name != k.blobKeyName() {
+		return false, &seal.BlobError{Header: h, Err: seal.ErrForeign}
+	}
+	newest, err := k.ring.NewestVersion(ctx)
+	if err != nil {
+		return false, k.explainError(ctx, err)
+	}
+	return h.Version.Counter < newest, nil
+}
+
+// Ready implements claviger.Keys.Ready.
+func (k *Keys) Ready() error {
+	err := k.ring.Ready()
+	if err == nil {
+		return nil
+	}
+	if explained := k.explainError(context.Background(), err); matchesAny(explained, ErrClosed, ErrDenied, ErrUnconfirmed) {
+		return explained
+	}
+	return withKind(ErrUnavailable, err)
 }
 
 // Key implements claviger.Keys.Key.
 func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, error) {
-	switch {
-	case k.closed.Load():
-		return nil, ErrClosed
-	case !api.ValidName(name) || len(name) > maxKeyName:
-		return nil, fmt.Errorf("%w: the key name %.80q: use 1 to %d visible ASCII characters", ErrConfig, name, maxKeyName)
-	case version == 0:
-		return nil, fmt.Errorf("%w: key versions start at 1", ErrConfig)
-	}
-	key, err := k.fetchNumberedKey(ctx, k.rawKeyName(name), version)
+	key, err := k.numberedKey(ctx, name, seal.Purpose, version)
 	if err != nil {
-		return nil, k.explainError(ctx, fmt.Errorf("version %d of the key %s: %w", version, name, err))
+		return nil, err
 	}
 	defer key.Destroy()
 	return key.Reveal(), nil
 }
 
-func (k *Keys) fetchNumberedKey(ctx context.Context, name string, counter uint64) (secret.Key, error) {
+// Identity implements claviger.Keys.Identity.
+func (k *Keys) Identity(ctx context.Context, name string, version uint64) (age.Identity, error) {
+	key, err := k.numberedKey(ctx, name, "age", version)
+	if err != nil {
+		return nil, err
+	}
+	defer key.Destroy()
+	identity, err := derive.AgeIdentity(key)
+	if err != nil {
+		return nil, err
+	}
+	return hiddenIdentity(identity.Unwrap), nil
+}
+
+// hiddenIdentity keeps an identity out of logs. The String method of age's own type returns the private key.
+type hiddenIdentity func([]*age.Stanza) ([]byte, error)
+
+func (h hiddenIdentity) Unwrap(stanzas []*age.Stanza) ([]byte, error) { return h(stanzas) }
+
+func (k *Keys) numberedKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
+	switch {
+	case k.closed.Load():
+		return secret.Key{}, ErrClosed
+	case !api.ValidName(name) || len(name) > maxKeyName:
+		return secret.Key{}, fmt.Errorf("%w: the key name %.80q: use 1 to %d visible ASCII characters", ErrConfig, name, maxKeyName)
+	case version == 0:
+		return secret.Key{}, fmt.Errorf("%w: key versions start at 1", ErrConfig)
+	}
+	key, err := k.fetchNumberedKey(ctx, k.rawKeyName(name), purpose, version)
+	if err != nil {
+		err = fmt.Errorf("version %d of the key %s: %w", version, name, k.ring.CheckRefusal(ctx, err))
+		return secret.Key{}, k.explainError(ctx, err)
+	}
+	return key, nil
+}
+
+func (k *Keys) fetchNumberedKey(ctx context.Context, name, purpose string, counter uint64) (secret.Key, error) {
 	keyState, err := k.policyKeys.Name(ctx, name)
 	if err != nil {
 		return secret.Key{}, err
@@ -86,55 +139,12 @@ func (k *Keys) fetchNumberedKey(ctx context.Context, name string, counter uint64
 	if err != nil {
 		return secret.Key{}, err
 	}
-	return keyState.Key(ctx, seal.Purpose, version)
-}
-
-// sealerForSealing refuses while the policy awaits its repair. The restore may have lost a rotation, and a revoked build would then
-// know the newest key. An app's stores notice such a loss, but this program has none.
-func (k *Keys) sealerForSealing(ctx context.Context) (*seal.Sealer, error) {
-	if k.closed.Load() {
-		return nil, ErrClosed
-	}
-	sealer, err := k.sealers.ForSealing(ctx)
-	if err != nil || sealer == k.confirmed.Load() {
-		return sealer, err
-	}
-	keyState, err := k.policyKeys.Name(ctx, k.blobKeyName())
-	if err != nil {
-		return nil, err
-	}
-	if err := keyState.Confirmed(); err != nil {
-		return nil, err
-	}
-	// The repair may have repeated a rotation since the lease began, so the versions must be read after the confirmation.
-	if _, err := k.policyKeys.Refresh(ctx); err != nil {
-		return nil, err
-	}
-	k.confirmed.Store(sealer)
-	return k.sealerForSealing(ctx) // a Sealer that replaces this one needs its own check
-}
-
-func (k *Keys) sealerForUnsealing(ctx context.Context) (*seal.Sealer, error) {
-	if k.closed.Load() {
-		return nil, ErrClosed
-	}
-	return k.sealers.ForUnsealing(ctx)
+	return keyState.Key(ctx, purpose, version)
 }
 
 // recordHold protects the key versions of the program's blobs from retirement.
-func (k *Keys) recordHold(ctx context.Context) error {
-	keyState, err := k.policyKeys.Name(ctx, k.blobKeyName())
-	if err != nil {
-		return err
-	}
+func recordHold(ctx context.Context, keyState *workloadkeys.Name) error {
 	const clusterChoosesFirstVersion = 0
-	_, err = workloadkeys.SelectForWriting(ctx, keyState, clusterChoosesFirstVersion)
+	_, err := workloadkeys.SelectForWriting(ctx, keyState, clusterChoosesFirstVersion)
 	return err
-}
-
-// blobKeySource implements seal.Keys.
-type blobKeySource struct{ keys *Keys }
-
-func (s blobKeySource) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
-	return s.keys.cluster.Key(ctx, s.keys.sealers.PrepareRequest(ctx, req))
 }

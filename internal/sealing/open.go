@@ -9,15 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 
-	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -36,12 +35,8 @@ type Keys struct {
 	place      *platform.Place
 	cluster    *client.Client
 	policyKeys *workloadkeys.Keys
-	sealers    *blobs.Sealers
-	confirmed  atomic.Pointer[seal.Sealer] // the last Sealer for whose versions the policy was found confirmed
-
-	stopWatcher context.CancelFunc
-	watcher     sync.WaitGroup
-	closed      atomic.Bool
+	ring       *blobs.Ring
+	closed     atomic.Bool
 }
 
 // Open connects to the pinned cluster, and checks that the policy allows this build.
@@ -66,11 +61,9 @@ func Open(ctx context.Context, cfg Config) (*Keys, error) {
 		err = redact.Error(k.explainOpenError(ctx, err), getenv("CLAVIGER_ENDPOINTS"))
 		return nil, errors.Join(err, k.disconnect())
 	}
-
-	// Without the watcher, a program that only unseals would go on using a disabled version.
-	watchCtx, stop := context.WithCancel(context.Background())
-	k.stopWatcher = stop
-	k.watcher.Go(func() { workloadkeys.Watch(watchCtx, k.policyKeys, func(workloadkeys.Span) {}) })
+	prefetchCtx, cancel := context.WithTimeout(ctx, startup.RequestTimeout)
+	defer cancel()
+	k.ring.Prefetch(prefetchCtx)
 	return k, nil
 }
 
@@ -83,34 +76,47 @@ func newKeys(program *startup.Program, cfg Config) (*Keys, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := program.OverrideEndpoints(&pin.File); err != nil {
+	if err := program.OverrideEndpoints(pin); err != nil {
 		return nil, err
 	}
 	const noDataDir = ""
-	place, err := program.OpenPlace(&pin.File, noDataDir)
+	place, err := program.OpenPlace(pin, noDataDir)
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := holder.Client(place, pin.MinEpoch)
+	cluster, err := holder.Client(place)
 	if err != nil {
 		return nil, errors.Join(err, place.Close())
 	}
 
-	k := &Keys{name: cfg.Name, place: place, cluster: cluster, policyKeys: workloadkeys.New(cluster, pin.Policy)}
-	k.sealers = blobs.New(blobs.Config{Keys: k.policyKeys, Name: k.blobKeyName(), Source: blobKeySource{k}, RecordHold: k.recordHold})
+	k := &Keys{name: cfg.Name, place: place, cluster: cluster}
+	if err := k.bindToPolicy(pin.Policy, cfg.Log); err != nil {
+		return nil, errors.Join(err, cluster.Close(), place.Close())
+	}
 	return k, nil
+}
+
+func (k *Keys) bindToPolicy(constraint string, log *slog.Logger) (err error) {
+	k.policyKeys = workloadkeys.New(k.cluster, constraint)
+	k.ring, err = blobs.New(blobs.Config{
+		Cluster:    k.cluster,
+		Keys:       k.policyKeys,
+		Name:       k.blobKeyName(),
+		Log:        log,
+		AddHint:    k.addAdmissionHint,
+		RecordHold: recordHold,
+	})
+	return err
 }
 
 // awaitAdmission waits until a quorum has accepted this build, and has named the live key versions. It creates no hold, because a
 // program that only calls Key has no blobs to protect.
 func (k *Keys) awaitAdmission(ctx context.Context, program *startup.Program) error {
-	return program.AwaitCluster(ctx, k.place.Cluster, func(ctx context.Context) error {
-		if _, err := k.policyKeys.Name(ctx, k.blobKeyName()); err != nil {
-			return err
-		}
-		_, err := k.policyKeys.Refresh(ctx)
-		return err
-	})
+	err := program.AwaitCluster(ctx, k.place.Cluster, k.ring.Connect)
+	if k.place.Root.Simulated && refusal.KindOf(err) == refusal.ShutOut {
+		return fmt.Errorf("the simulator measures the name %s instead of the code, and %w", k.name, err)
+	}
+	return err
 }
 
 // Close implements claviger.Keys.Close.
@@ -118,12 +124,10 @@ func (k *Keys) Close() error {
 	if k.closed.Swap(true) {
 		return nil
 	}
-	k.stopWatcher()
-	k.watcher.Wait()
 	return k.disconnect()
 }
 
-// disconnect closes the client first, so that no key arrives after the cache was emptied.
 func (k *Keys) disconnect() error {
-	return errors.Join(k.cluster.Close(), k.sealers.Close(), k.place.Close())
+	k.ring.Close()
+	return errors.Join(k.cluster.Close(), k.place.Close())
 }

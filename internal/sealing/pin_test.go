@@ -13,12 +13,14 @@ import (
 	"github.com/claviger/claviger/internal/sealing"
 )
 
-func newPin(t *testing.T) (pin *sealing.Pin, text string) {
+func newPin(t *testing.T) (pin *clusterfile.File, text string) {
 	file, err := clusterfile.Parse(apptest.New(t).ClusterFile())
 	if err != nil {
 		t.Fatal(err)
 	}
-	pin = &sealing.Pin{File: *file, Policy: "POLICY:" + strings.Repeat("5e", 32), MinEpoch: 3}
+	pin = file
+	pin.Policy = "POLICY:" + strings.Repeat("5e", 32)
+	pin.MinEpoch = 3
 	raw, err := pin.Marshal()
 	if err != nil {
 		t.Fatal(err)

@@ -13,7 +13,9 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -46,6 +48,7 @@ func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOn
 	}
 	began := time.Now()
 	var lastLog time.Time
+	var lastErr error // of the last attempt that had its full time
 	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, RequestTimeout)
 		err := tryOnce(attemptCtx)
@@ -55,12 +58,13 @@ func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOn
 		case err == nil:
 			return false, nil
 		case ctx.Err() != nil:
-			return false, ctx.Err()
+			return false, fmt.Errorf("%w; the last attempt: %v", ctx.Err(), cmp.Or(lastErr, err))
 		case !attemptTimedOut:
 			return false, err
 		case limit > 0 && time.Since(began) >= limit:
 			return true, fmt.Errorf("no response within %v: %w", limit, err)
 		}
+		lastErr = err
 		if lastLog.IsZero() || time.Since(lastLog) >= WaitLogInterval {
 			lastLog = time.Now()
 			p.Log.Warn("waiting for "+peerName, "at", peerAddress, "reason", err)
@@ -71,42 +75,52 @@ func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOn
 // ErrNoResponse means that CLAVIGER_WAIT has passed without an answer from the cluster.
 var ErrNoResponse = errors.New("no cluster node responded")
 
-// AwaitCluster repeats a first request until the cluster answers it. It fails at once if the servers are not nodes of this cluster,
-// because waiting would not help.
+// AwaitCluster repeats a first request until the cluster answers it. It fails at once if waiting would not help, as when the nodes
+// belong to another cluster.
 func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, request func(context.Context) error) error {
 	endpoints := strings.Join(file.Endpoints, ", ")
-	timedOut, err := p.Await(ctx, "the cluster", endpoints, request)
+	timedOut, err := p.Await(ctx, "the cluster", endpoints, func(ctx context.Context) error {
+		err := request(ctx)
+		if err != nil && p.explainLastingError(err, endpoints, file.ClusterID) == nil {
+			<-ctx.Done() // so that Await tries again, at its usual pace
+		}
+		return err
+	})
 	switch {
 	case err == nil || ctx.Err() != nil || errors.Is(err, p.ErrConfig):
 		return err
 	case timedOut:
 		return fmt.Errorf("%w at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", ErrNoResponse, endpoints, err)
 	}
-	return p.explainClusterError(err, endpoints, file.ClusterID)
+	return p.explainLastingError(err, endpoints, file.ClusterID)
 }
 
-// explainClusterError adds a remedy to a permanent error.
-func (p *Program) explainClusterError(err error, endpoints string, cluster api.ID) error {
+// explainLastingError adds a remedy to an error that only people can correct. It returns nil for all others, such as expired collateral,
+// a clock that is not set yet, or a quote service that has not started.
+func (p *Program) explainLastingError(err error, endpoints string, cluster api.ID) error {
 	_, isProblem := errors.AsType[*api.Problem](err)
-	_, refused := errors.AsType[*ratls.RefusedError](err)
 	_, denied := errors.AsType[*policy.Denied](err)
 	switch {
-	case isProblem || refused:
+	case refusal.KindOf(err) == refusal.Unproved:
+		return nil
+	case isProblem:
 		return fmt.Errorf("the cluster refuses this program: %w", err)
 	case denied:
 		return fmt.Errorf(
 			"the code or platform of the nodes at %s is not allowed by the cluster's node policy. The operators must update the nodes, or allow that code with 'claviger cluster policy': %w",
 			endpoints, err)
-	case errors.Is(err, ratls.ErrAttest):
-		return fmt.Errorf("%w: this machine produces no evidence: %w", p.ErrConfig, err)
 	case errors.Is(err, ratls.ErrEpoch):
 		return fmt.Errorf(
 			"the nodes at %s belong to an epoch before %s, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w",
 			endpoints, p.MinEpochSource, err)
+	case errors.Is(err, client.ErrNodePolicy):
+		return holder.ExplainMinimums(err)
+	case errors.Is(err, ratls.ErrClusterID), errors.Is(err, client.ErrConfig):
+		return fmt.Errorf(
+			"%w: %s: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
+			p.ErrConfig, p.ClusterSource, endpoints, cluster, err)
 	}
-	return fmt.Errorf(
-		"%w: %s: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
-		p.ErrConfig, p.ClusterSource, endpoints, cluster, err)
+	return nil
 }
 
 // AddAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the

@@ -41,6 +41,8 @@ var (
 	ErrConfig = errors.New("kds client: unusable configuration")
 	// ErrNode means that an endpoint failed to prove that it is a node of the pinned cluster.
 	ErrNode = errors.New("kds client: not a node of the pinned cluster")
+	// ErrNodePolicy means that a node shows an earlier node policy than Config.MinNodePolicy.
+	ErrNodePolicy = errors.New("the node policy is outdated")
 	// ErrReply means that a genuine node gave an invalid answer, such as the wrong key or a key without a signature.
 	ErrReply = errors.New("kds client: reply refused")
 	// ErrNoEvidence means that the call needs evidence and Config.Attest is nil.
@@ -68,6 +70,9 @@ type Config struct {
 	// MinNodePolicy is the lowest version of the node policy to accept. After a change of the node policy, compile the new version into
 	// the next build. See Client.NodePolicy.
 	MinNodePolicy uint64
+	// MinNodePolicyEpoch is the epoch in which the operators signed version MinNodePolicy, or 0. A restore from an older snapshot makes
+	// versions start again at a lower number. So with this field, every node policy of a later epoch is accepted, and none of an earlier one.
+	MinNodePolicyEpoch uint64
 	// AnyMember accepts a member whose code the node policy does not name. Operators need that to repair a policy that no member
 	// satisfies. The member's evidence must still be genuine, and the cluster's identity key must have signed its membership. Such
 	// a client can only call Cluster and Operate.
@@ -101,6 +106,20 @@ func (c *Config) check() error {
 		if !addressbook.Valid(e) {
 			return fmt.Errorf("%w: endpoint %q is not host:port", ErrConfig, redact.URL(e))
 		}
+	}
+	return nil
+}
+
+// checkNodePolicy refuses a node policy from before MinNodePolicy.
+func (c *Config) checkNodePolicy(p api.NodePolicy) error {
+	if c.MinNodePolicyEpoch == 0 || p.Epoch == c.MinNodePolicyEpoch {
+		if p.Version < c.MinNodePolicy {
+			return fmt.Errorf("%w: %w: the node knows the node policy up to version %d, %d was seen",
+				api.ErrMembership, ErrNodePolicy, p.Version, c.MinNodePolicy)
+		}
+	} else if p.Epoch < c.MinNodePolicyEpoch {
+		return fmt.Errorf("%w: %w: the node knows the node policy up to version %d, but version %d of the later epoch %d was seen",
+			api.ErrMembership, ErrNodePolicy, p.Version, c.MinNodePolicy, c.MinNodePolicyEpoch)
 	}
 	return nil
 }

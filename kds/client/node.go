@@ -189,9 +189,8 @@ func (c *Client) newestNodePolicy(m *api.Manifest, s *api.NodeStatement) (api.No
 	if c.nodePolicy.Newer(newest) {
 		newest = c.nodePolicy
 	}
-	if newest.Version < c.cfg.MinNodePolicy {
-		return api.NodePolicy{}, fmt.Errorf("%w: the node knows the node policy up to version %d, %d was seen",
-			api.ErrMembership, newest.Version, c.cfg.MinNodePolicy)
+	if err := c.cfg.checkNodePolicy(newest); err != nil {
+		return api.NodePolicy{}, err
 	}
 	return newest, nil
 }

@@ -5,10 +5,12 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Open is like New, but reads the cluster's id and addresses from a cluster file. The first node of a cluster and 'claviger dev'
-// write such a file. If cfg has a ClusterID, a file of another cluster is refused.
+// write such a file. If cfg has a ClusterID, a file of another cluster is refused. If the file has a minimum epoch or
+// node policy, the higher of that and the one in cfg applies.
 //
 // If cfg.Root is not set, Open uses Intel's root. A simulated cluster is accepted only if cfg.Root is the root of trust of that
 // simulation; see sim.OpenWorld.
@@ -30,6 +32,12 @@ func Open(file string, cfg Config) (*Client, error) {
 			ErrConfig, file)
 	}
 	cfg.ClusterID = f.ClusterID
+	cfg.MinEpoch = max(cfg.MinEpoch, f.MinEpoch)
+	inFile := api.NodePolicy{Epoch: f.MinNodePolicyEpoch, Version: f.MinNodePolicy}
+	if cfg.checkNodePolicy(inFile) == nil { // the file's minimum is at least as high
+		cfg.MinNodePolicy = inFile.Version
+		cfg.MinNodePolicyEpoch = inFile.Epoch
+	}
 	if len(cfg.Endpoints) == 0 {
 		cfg.Endpoints = f.Endpoints
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/monotonic"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
@@ -108,7 +109,7 @@ func classifyProblem(p *api.Problem) errorClass {
 
 // runCall runs until there is an answer or a final refusal, no endpoint is left, or ctx ends.
 func (c *Client) runCall(ctx context.Context, cl call) error {
-	return c.runCallObserved(ctx, cl, func(error) {})
+	return c.runCallObserved(ctx, cl, exchange.FailureObserver(ctx))
 }
 
 // runCallObserved is like runCall. It also passes the error of each failed attempt to onFailure.

@@ -14,8 +14,9 @@ import (
 // ErrOutdated means that a node is too old for a request. If a call fails with this error, update the cluster first.
 var ErrOutdated = errors.New("kds client: the node is too old for this request; update the nodes of the cluster first")
 
-// pathRevision is requested only for the header of its answer. Every node serves this path, and answers without reading its state.
-const pathRevision = "/v1/openapi.json"
+// pathRevision is requested only for the header of its answer, which is small and needs no quorum. A node that lacks the path sends
+// that header too.
+const pathRevision = "/.well-known/jwks.json"
 
 // encodedRequest is a request in the form that one node understands.
 type encodedRequest struct {

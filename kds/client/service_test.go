@@ -152,12 +152,13 @@ func (c cluster) issueToken(req api.AttestRequest, epoch uint64, changes ...func
 	return ear.Issue(c.identity, st)
 }
 
-func (s *service) KeySet(ctx context.Context) (api.KeySet, error) {
+// KeySet does not count as a call, because clients request it only to probe a node.
+func (s *service) KeySet(context.Context) (api.KeySet, error) {
 	v, err := NewTokenVerifier(s.cluster.id, s.cluster.manifest, s.cluster.identity.Public())
 	if err != nil {
 		return api.KeySet{}, err
 	}
-	return v.KeySet(), s.beginCall(ctx)
+	return v.KeySet(), nil
 }
 
 func (s *service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {

@@ -126,8 +126,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
-	const minEpoch = 0 // accept every epoch of the cluster
-	s.client, err = holder.Client(p.Platform.Place, minEpoch)
+	s.client, err = holder.Client(p.Platform.Place)
 	if err != nil {
 		return nil, err
 	}

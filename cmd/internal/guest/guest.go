@@ -108,8 +108,7 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 		timeout:   f.timeout,
 		pod:       f.sandbox.Pod != "",
 	}
-	const minEpoch = 0 // accept every epoch
-	sess.client, err = holder.Client(place, minEpoch)
+	sess.client, err = holder.Client(place)
 	if err != nil {
 		return err
 	}

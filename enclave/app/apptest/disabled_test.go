@@ -10,7 +10,9 @@ import (
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -47,6 +49,7 @@ func TestRunningAppWithADisabledVersion(t *testing.T) {
 		v.rotateAndRestart()
 		wantBlob(t, v.App, blob, "old")
 		v.policy.Disable()
+		mustSucceed(t, pause.For(ctx, blobs.VersionLease))
 		wantBlob(t, v.App, sealText(t, v.App, "new"), "new")
 		_, err := v.App.Unseal(ctx, blob, nil)
 		wantDisabled(t, "Unseal", err)

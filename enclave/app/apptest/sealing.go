@@ -54,6 +54,7 @@ func pinOf(build app.Config) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: Config.Cluster: %w", claviger.ErrConfig, err)
 	}
-	pin := sealing.Pin{File: *file, Policy: build.Policy, MinEpoch: max(build.MinEpoch, 1)}
-	return pin.Marshal()
+	file.Policy = build.Policy
+	file.MinEpoch = max(file.MinEpoch, build.MinEpoch, 1)
+	return file.Marshal()
 }

@@ -3,6 +3,7 @@ package stream
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 )
 
@@ -83,16 +84,25 @@ func (r *Reader) readSealedChunk() (sealed []byte, last bool, err error) {
 		}
 		k, err := r.in.Read(r.buf[n:])
 		n += k
-		if errors.Is(err, io.EOF) {
+		if err == io.EOF {
 			return r.buf[:n], true, nil
 		}
 		if err != nil {
-			return nil, false, err
+			return nil, false, InputError(err)
 		}
 	}
 	r.peeked = 1
 	r.peekedByte = r.buf[sealedSize]
 	return r.buf[:sealedSize], false, nil
+}
+
+// InputError returns the error to report if reading a stream has failed. An error that wraps io.EOF comes from a broken connection.
+// It must not reach the caller in that form, because io.EOF would say that the stream is complete.
+func InputError(err error) error {
+	if errors.Is(err, io.EOF) {
+		return fmt.Errorf("%w: %v", io.ErrUnexpectedEOF, err)
+	}
+	return err
 }
 
 // removePadding returns the contents of the current padded chunk. It rejects every encoding of them except the canonical one.

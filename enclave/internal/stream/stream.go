@@ -35,6 +35,7 @@ var (
 type Box struct {
 	aead      cipher.AEAD
 	nextIndex uint64
+	nonceBuf  [12]byte
 }
 
 // NewBox returns a Box for a key of 32 bytes.
@@ -49,7 +50,7 @@ func NewBox(key []byte) (*Box, error) {
 
 // nonce returns the nonce of the next chunk: three zero bytes, the chunk's index (8 bytes), and 1 for the last chunk or else 0.
 func (b *Box) nonce(last bool) []byte {
-	n := binary.BigEndian.AppendUint64(make([]byte, 3, 12), b.nextIndex)
+	n := binary.BigEndian.AppendUint64(b.nonceBuf[:3], b.nextIndex)
 	if last {
 		return append(n, 1)
 	}

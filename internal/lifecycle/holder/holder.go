@@ -4,6 +4,8 @@ package holder
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"path/filepath"
 
 	"github.com/claviger/claviger/enclave/seal"
@@ -21,19 +23,30 @@ func Constraint(ctx context.Context, p *platform.Place) (string, error) {
 	return own[0], nil
 }
 
-// Client returns a client for the cluster that p describes. The client refuses epochs below minEpoch. The caller closes it.
-func Client(p *platform.Place, minEpoch uint64) (*client.Client, error) {
+// Client returns a client for the cluster that p describes. It honours the minimums of the cluster file. The caller closes it.
+func Client(p *platform.Place) (*client.Client, error) {
 	cfg := client.Config{
-		ClusterID: p.Cluster.ClusterID,
-		Endpoints: p.Cluster.Endpoints,
-		Root:      p.Root,
-		MinEpoch:  minEpoch,
-		Attest:    p.Evidence,
-		Clock:     p.Clock,
-		Net:       p.Dial,
+		ClusterID:          p.Cluster.ClusterID,
+		Endpoints:          p.Cluster.Endpoints,
+		Root:               p.Root,
+		MinEpoch:           p.Cluster.MinEpoch,
+		MinNodePolicy:      p.Cluster.MinNodePolicy,
+		MinNodePolicyEpoch: p.Cluster.MinNodePolicyEpoch,
+		Attest:             p.Evidence,
+		Clock:              p.Clock,
+		Net:                p.Dial,
 	}
 	if p.Data != "" {
 		cfg.MembersFile = filepath.Join(p.Data, addressbook.MembersFile)
 	}
 	return client.New(cfg)
+}
+
+// ExplainMinimums adds a remedy if the nodes are behind the cluster file's min_node_policy. It returns any other error unchanged.
+func ExplainMinimums(err error) error {
+	if !errors.Is(err, client.ErrNodePolicy) {
+		return err
+	}
+	return fmt.Errorf("the nodes show a node policy from before the cluster file's min_node_policy, so they may run a revoked build. "+
+		"If the cluster was restored from an older snapshot, its operators must sign the node policy again: %w", err)
 }

@@ -64,6 +64,18 @@ func (k *Keys) Poll(ctx context.Context) (reply api.HoldReply, err error) {
 	return reply, err
 }
 
+// NameAndRefresh does the work of Name and Refresh with one request.
+func (k *Keys) NameAndRefresh(ctx context.Context, name string) (n *Name, err error) {
+	_, err = k.updateLive(func() (api.LiveVersions, error) {
+		n, err = k.Name(ctx, name)
+		if err != nil {
+			return api.LiveVersions{}, err
+		}
+		return n.Live(), nil
+	})
+	return n, err
+}
+
 // updateLive calls fetch without the lock, and stores the result. A late answer does not replace the answer to a newer request.
 func (k *Keys) updateLive(fetch func() (api.LiveVersions, error)) (Span, error) {
 	k.mu.Lock()
@@ -79,7 +91,7 @@ func (k *Keys) updateLive(fetch func() (api.LiveVersions, error)) (Span, error) 
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if request > k.liveFromRequest {
-		k.live = Span{Oldest: live.Retired + 1, Newest: live.Counter, Disabled: live.Disabled}
+		k.live = SpanOf(live)
 		k.liveFromRequest = request
 	}
 	return k.live, nil

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Span is the range of a constraint's key versions that are not retired, from Oldest to Newest. The first version is 1.
@@ -14,6 +15,11 @@ type Span struct {
 	// Disabled is the newest version that is disabled, or 0. All older versions are disabled too. Request such a version only
 	// if data needs it, because the cluster lists each caller that it refuses as a holder.
 	Disabled uint64
+}
+
+// SpanOf returns the span that a reply of the cluster describes.
+func SpanOf(live api.LiveVersions) Span {
+	return Span{Oldest: live.Retired + 1, Newest: live.Counter, Disabled: live.Disabled}
 }
 
 // OldestEnabled returns the oldest version that the cluster releases now.

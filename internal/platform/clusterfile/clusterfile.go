@@ -6,8 +6,11 @@
 // An attacker who can change the file can point its reader at another cluster. On the simulator, that is acceptable. In production,
 // the ID is part of the measured binary, and this file, if there is one, must match it.
 //
+// A file for a build also says how recent the nodes must be, and a pin names a policy too. These fields can only restrict, so a reader
+// honours them even if the host has supplied the file.
+//
 // The file follows the rules of package statefile: readers ignore unknown fields, and refuse a file that needs a newer program.
-// Programs of the first software release refuse any field that [File] does not have.
+// Programs of the first software release refuse those fields, so the genesis node writes none of them.
 package clusterfile
 
 import (
@@ -15,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/statefile"
@@ -43,6 +47,28 @@ type File struct {
 	Manifest    []byte   `json:"manifest"`     // canonical CBOR
 	IdentityKey []byte   `json:"identity_key"` // ed25519, 32 bytes
 	Endpoints   []string `json:"endpoints"`    // host:port of the nodes' APIs, for the first contact; not trusted
+
+	Policy   string `json:"policy,omitempty"`    // POLICY:<id>, in a pin
+	MinEpoch uint64 `json:"min_epoch,omitempty"` // nodes of earlier epochs are refused
+	// Nodes that show an earlier node policy are refused. See the fields of the same names in client.Config.
+	MinNodePolicy      uint64 `json:"min_node_policy,omitempty"`
+	MinNodePolicyEpoch uint64 `json:"min_node_policy_epoch,omitempty"`
+}
+
+// Require makes the file refuse nodes that are behind the given epoch or node policy. It replaces the earlier minimums.
+func (f *File) Require(epoch uint64, nodePolicy api.NodePolicy) {
+	f.MinEpoch = epoch
+	f.MinNodePolicy = nodePolicy.Version
+	f.MinNodePolicyEpoch = nodePolicy.Epoch
+}
+
+// Marshal returns the content of the file.
+func (f *File) Marshal() ([]byte, error) {
+	raw, err := json.MarshalIndent(f, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	return append(raw, '\n'), nil
 }
 
 // Check verifies that the ID is the hash of the manifest and the identity key, and that the endpoints are well-formed.
@@ -68,7 +94,7 @@ func (f *File) Check() error {
 // ManifestOf returns the decoded manifest of a checked file.
 func (f *File) ManifestOf() (*api.Manifest, error) { return api.ParseManifest(f.Manifest) }
 
-// Parse reads and checks the content of a file.
+// Parse reads and checks the content of a file, and makes its policy canonical.
 func Parse(raw []byte) (*File, error) {
 	if len(raw) > MaxFile {
 		return nil, fmt.Errorf("%w: it has more than %d bytes", ErrInvalid, MaxFile)
@@ -83,6 +109,13 @@ func Parse(raw []byte) (*File, error) {
 	}
 	if err := f.Check(); err != nil {
 		return nil, err
+	}
+	if f.Policy != "" {
+		id, err := api.ParseID(strings.TrimPrefix(f.Policy, "POLICY:"))
+		if err != nil || id.IsZero() {
+			return nil, fmt.Errorf("%w: its policy is %.80q, but must be an id, as in POLICY:<64 hex digits>", ErrInvalid, f.Policy)
+		}
+		f.Policy = "POLICY:" + id.String()
 	}
 	return &f, nil
 }
@@ -119,9 +152,9 @@ func (f *File) Create(name string) error {
 	if err := f.Check(); err != nil {
 		return err
 	}
-	raw, err := json.MarshalIndent(f, "", "  ")
+	raw, err := f.Marshal()
 	if err != nil {
 		return err
 	}
-	return durable.Create(name, append(raw, '\n'), 0o600)
+	return durable.Create(name, raw, 0o600)
 }

@@ -75,7 +75,10 @@ func (t sealTemplate) pinPolicy(ctx context.Context, s *cli.Streams, pinned *clu
 		if err != nil {
 			return connect.Unreached(err)
 		}
-		pin := policy.PinOf(v, &p)
+		pin, err := policy.PinOf(v, &p)
+		if err != nil {
+			return err
+		}
 		a.policy = pin.Policy
 		content, err = pin.Marshal()
 		return err
