@@ -30,6 +30,15 @@ func (r Removal) UndoneBy(rights Rights) bool {
 	return slices.ContainsFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
 }
 
+// IsIncompleteIn is like UndoneBy, but also counts a part of a removed setting. One key name does not bring back "all names", but
+// it shows that a restriction to other names has not taken effect.
+func (r Removal) IsIncompleteIn(rights Rights) bool { return slices.ContainsFunc(rights, r.survivesAs) }
+
+func (r Removal) survivesAs(other Right) bool {
+	isPart := !r.IsRevocation() && Rights{r.Right}.Covers(other) && !r.left.Covers(other)
+	return isPart || other.BringsBack(r.Right, r.left)
+}
+
 // Except returns a removal that the given rights do not undo.
 func (r Removal) Except(granted Rights) Removal {
 	r.left = slices.Concat(r.left, granted)
@@ -38,7 +47,7 @@ func (r Removal) Except(granted Rights) Removal {
 
 // Remaining returns what is left to remove from the rights. For a revoked image, that can be an entry with other firmware.
 func (r Removal) Remaining(rights Rights) Removal {
-	at := slices.IndexFunc(rights, func(other Right) bool { return other.BringsBack(r.Right, r.left) })
+	at := slices.IndexFunc(rights, r.survivesAs)
 	if at >= 0 && !rights.Covers(r.Right) {
 		r.Right = rights[at]
 	}

@@ -21,7 +21,7 @@ func (g *Gate) believes(removal plan.Removal) bool {
 
 func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
 	isSettled := removal.Fate == plan.Kept || removal.Waived || g.Answers.GivenUp[removal.ID]
-	return !isSettled && g.believes(removal) && removal.UndoneBy(rights)
+	return !isSettled && g.believes(removal) && removal.IsIncompleteIn(rights)
 }
 
 // Unfinished describes what a statement in the signers' journals takes away, as far as the policy still has it.

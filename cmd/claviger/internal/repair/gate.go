@@ -27,6 +27,20 @@ func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, err
 	if err != nil {
 		return nil, err
 	}
+	steps, verdicts := c.checkChain(g, steps)
+	for i, verdict := range verdicts {
+		described := describeSteps(steps[i : i+1])[0]
+		described.Ends = verdict.Ends
+		c.report.Steps = append(c.report.Steps, described)
+		c.report.Warnings.Add(verdict.Warnings...)
+		c.verdicts = append(c.verdicts, verdict)
+	}
+	return steps, nil
+}
+
+// checkChain returns the steps that pass the gate, with their verdicts. A chain counts by its result, so the steps before
+// a refused one are checked again without the rest.
+func (c *command) checkChain(g *gate.Gate, steps []plan.Step) (_ []plan.Step, verdicts []*gate.Verdict) {
 	for i, step := range steps {
 		decisive := decisiveStep(steps, i)
 		verdict := g.Check(gate.Request{
@@ -39,15 +53,11 @@ func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, err
 		_, err := verdict.Clearance()
 		if refusal, ok := errors.AsType[*gate.Refusal](err); ok {
 			c.report.Tasks = append(c.report.Tasks, c.decisionTask(refusal, decisive))
-			return steps[:i], nil
+			return c.checkChain(g, steps[:i])
 		}
-		described := describeSteps([]plan.Step{step})[0]
-		described.Ends = verdict.Ends
-		c.report.Steps = append(c.report.Steps, described)
-		c.report.Warnings.Add(verdict.Warnings...)
-		c.verdicts = append(c.verdicts, verdict)
+		verdicts = append(verdicts, verdict)
 	}
-	return steps, nil
+	return steps, verdicts
 }
 
 // decisiveStep returns steps[i], or for a creation the change that replaces its document.

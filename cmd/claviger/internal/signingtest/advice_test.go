@@ -18,6 +18,7 @@ var (
 	errorPrefix  = regexp.MustCompile(`(?m)^claviger [a-z]+(?: [a-z]+)?: `)
 	shellWord    = regexp.MustCompile(`'[^']*'|"[^"]*"|\S+`)
 	questionLine = regexp.MustCompile(`--repeat ([0-9a-f]{8,})`)
+	listedStep   = regexp.MustCompile(`(?m)^step \d+ +[a-z-]+, id (\w+)`)
 	removalTask  = regexp.MustCompile(`to do +removal`)
 	refusedStep  = regexp.MustCompile(`(?:skip this step with --skip|to do +document, id) (\w+)`)
 )

@@ -22,6 +22,7 @@ type signing struct {
 	signer   string
 	warnings string
 	repeats  []*statement // named by --repeat
+	steps    []*statement // that a repair has listed for signing
 }
 
 // asksFor reports whether the signer has chosen to grant r.
@@ -75,7 +76,8 @@ func (m *model) judgeOpenRemovals(s signing, st *statement) []violation {
 		if removal == nil {
 			continue
 		}
-		if s.command == "repair" && slices.Index(m.statements, removal) > slices.Index(m.statements, st) {
+		isLater := slices.Index(m.statements, removal) > slices.Index(m.statements, st)
+		if s.command == "repair" && (isLater || slices.Contains(s.steps, removal)) {
 			continue // a later step of the same repair
 		}
 		rule := "silent signature"

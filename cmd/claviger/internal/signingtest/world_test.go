@@ -198,6 +198,9 @@ func (w *world) runAs(signer string, args ...string) result {
 			s.repeats = append(s.repeats, st)
 		}
 	}
+	for _, match := range listedStep.FindAllStringSubmatch(r.text, -1) {
+		s.steps = append(s.steps, w.model.findStatement(match[1]))
+	}
 	givenUp := flagValues(args, "--skip")
 	w.skipped = append(w.skipped, without(givenUp, w.skipped)...)
 	if s.command == "policy reject" && r.ok {

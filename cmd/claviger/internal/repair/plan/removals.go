@@ -142,7 +142,7 @@ func (r *record) settleEarlier(removals []Removal, before, after access.Rights, 
 	gained := after.Beyond(before)
 	isOwn := slices.ContainsFunc(signers, func(key govern.Key) bool { return r.isSupportedBy(string(key.Wire)) })
 	for i, earlier := range removals {
-		if !earlier.UndoneBy(gained) || earlier.UndoneBy(before) {
+		if !earlier.IsIncompleteIn(gained) || earlier.UndoneBy(before) {
 			continue
 		}
 		// After a loss, the signers of r have seen the removal only if it is in one of their journals. Even then they
@@ -160,7 +160,7 @@ func (r *record) settleEarlier(removals []Removal, before, after access.Rights, 
 		}
 	}
 	return slices.DeleteFunc(removals, func(earlier Removal) bool {
-		return earlier.Fate != Kept && before.Covers(earlier.Right) && !earlier.UndoneBy(after)
+		return earlier.Fate != Kept && before.Covers(earlier.Right) && !earlier.IsIncompleteIn(after)
 	})
 }
 
