@@ -22,6 +22,7 @@ type Keys sealing.Keys
 //
 // The name has 1 to 64 characters from a-z, 0-9, - and _. All keys are derived from it, so it must not change while there is data,
 // and must not come from the host. It separates keys, but not privileges: every build that the policy allows can use every name.
+// The simulator measures the name instead of the code, so there each name is another build, and two programs with one name are the same.
 //
 // Open waits for the cluster until ctx ends. It logs that, and each later change of state, with [slog.Default].
 // The context does not limit the life of the Keys.

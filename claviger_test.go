@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/seal"
@@ -179,6 +181,7 @@ func TestOpenExplainsRefusals(t *testing.T) {
 		text   string
 	}{
 		{"a new build", func(b *app.Config) { b.Version = "2" }, claviger.ErrDenied, "claviger policy allow "},
+		{"a second name", func(b *app.Config) { b.Name = "ledger" }, claviger.ErrDenied, "the simulator measures the name"},
 		{"an unknown policy", func(b *app.Config) { b.Policy = "POLICY:" + strings.Repeat("5e", 32) }, claviger.ErrConfig, "policy propose"},
 		{"nodes of an earlier epoch", func(b *app.Config) { b.MinEpoch = 2 }, claviger.ErrUnavailable, "min_epoch"},
 		{"nodes of another cluster", func(b *app.Config) { b.Cluster = f.site.Stranger().ClusterFile() }, claviger.ErrConfig, "not a node of cluster"},
@@ -302,6 +305,86 @@ func TestKeyBelongsToItsCaller(t *testing.T) {
 	}
 }
 
+func TestOutdatedComparesWithTheNewestVersion(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	old := sealText(t, f.openKeys(t, "before"), strings.Repeat("x", chunkSize))
+	f.policy.Rotate()
+	f.policy.Disable()
+	keys := f.openKeys(t, "after")
+	for name, c := range map[string]struct {
+		blob []byte
+		want bool
+	}{
+		"a blob of a disabled version": {old, true},
+		"the start of such a stream":   {old[:8<<10], true},
+		"a new blob":                   {sealText(t, keys, order), false},
+	} {
+		if got, err := keys.Outdated(t.Context(), c.blob); err != nil || got != c.want {
+			t.Errorf("%s: Outdated = %t, %v; want %t", name, got, err, c.want)
+		}
+	}
+
+	_, err := keys.Outdated(t.Context(), []byte(order))
+	checkError(t, "plain text", err, claviger.ErrFormat, "")
+	other := *f
+	other.build.Policy = f.site.Policy(f.build).Constraint()
+	_, err = keys.Outdated(t.Context(), sealText(t, other.openKeys(t, "m"), order))
+	checkError(t, "another policy's blob", err, claviger.ErrForeign, other.build.Policy)
+}
+
+func TestIdentityKeepsItsVersionAndItsSecret(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.policy.Rotate()
+	keys := f.openKeys(t, "m")
+	for version := uint64(1); version <= 2; version++ {
+		identity, err := keys.Identity(t.Context(), "inbox", version)
+		if err != nil {
+			t.Fatalf("version %d: %v", version, err)
+		}
+		if printed := fmt.Sprintf("%v %+v %#v", identity, identity, identity); strings.Contains(printed, "AGE-SECRET-KEY") {
+			t.Errorf("printing the identity reveals it: %s", printed)
+		}
+		for sentTo := uint64(1); sentTo <= 2; sentTo++ {
+			recipient, err := age.ParseX25519Recipient(f.recipientOf(t, "inbox", sentTo))
+			if err != nil {
+				t.Fatal(err)
+			}
+			stanzas, err := recipient.Wrap(make([]byte, 16))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := identity.Unwrap(stanzas); (err == nil) != (sentTo == version) {
+				t.Errorf("opening a file for version %d with version %d: %v", sentTo, version, err)
+			}
+		}
+	}
+	_, err := keys.Identity(t.Context(), "inbox", 3)
+	checkError(t, "a future version", err, claviger.ErrKeyVersion, "")
+}
+
+// The program need not wait for its next poll once the cluster has refused it.
+func TestRefusedKeyStopsUnsealingAtOnce(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	keys := f.openKeys(t, "m")
+	blob := sealText(t, keys, order)
+	f.policy.Allow()
+	_, err := keys.Key(t.Context(), "db", 1)
+	checkError(t, "Key", err, claviger.ErrDenied, "claviger policy allow")
+	_, err = keys.Unseal(t.Context(), blob, nil)
+	checkError(t, "Unseal", err, claviger.ErrDenied, "claviger policy allow")
+	checkError(t, "Ready", keys.Ready(), claviger.ErrDenied, "policy denied")
+
+	f.policy.Allow(f.build)
+	checkOpens(t, keys, blob, order)
+	if err := errors.Join(keys.Ready(), keys.Close()); err != nil {
+		t.Errorf("after the build was allowed again: %v", err)
+	}
+	checkError(t, "Ready after Close", keys.Ready(), claviger.ErrClosed, "")
+}
+
 func TestAppsShareBlobsAndKeys(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -423,11 +506,12 @@ func TestConcurrentCallsWorkUntilClose(t *testing.T) {
 	ctx := t.Context()
 	blob := sealText(t, f.openKeys(t, "other"), order)
 	calls := map[string]func() (any, error){
-		"Seal":   func() (any, error) { return keys.Seal(ctx, nil, nil) },
-		"Unseal": func() (any, error) { return keys.Unseal(ctx, blob, nil) },
-		"Writer": func() (any, error) { return keys.Writer(ctx, io.Discard, nil) },
-		"Reader": func() (any, error) { return keys.Reader(ctx, bytes.NewReader(blob), nil) },
-		"Key":    func() (any, error) { return keys.Key(ctx, "db", 1) },
+		"Seal":     func() (any, error) { return keys.Seal(ctx, nil, nil) },
+		"Unseal":   func() (any, error) { return keys.Unseal(ctx, blob, nil) },
+		"Writer":   func() (any, error) { return keys.Writer(ctx, io.Discard, nil) },
+		"Reader":   func() (any, error) { return keys.Reader(ctx, bytes.NewReader(blob), nil) },
+		"Key":      func() (any, error) { return keys.Key(ctx, "db", 1) },
+		"Outdated": func() (any, error) { return keys.Outdated(ctx, blob) },
 	}
 	var started, finished sync.WaitGroup
 	closing := make(chan struct{})

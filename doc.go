@@ -19,7 +19,8 @@
 //
 // # What sealing protects
 //
-// The host cannot read, change or forge a blob. It can delete a blob or replay an older one, and it sees a blob's size, policy and
+// The host cannot read, change or forge a blob, unless it has a revoked build's key of a version that is not disabled yet.
+// It can delete a blob or replay an older one, and it sees a blob's size, policy and
 // key name. Data that must not be rolled back, such as a balance, belongs in a map of package
 // [github.com/claviger/claviger/enclave/app].
 //
@@ -35,11 +36,17 @@
 // A pin of a simulated cluster protects nothing. Build for production with the tag ego (for EGo) or nosim (for a VM). Both leave the
 // simulator out, and make Open refuse such a pin.
 //
-// # Rotations and outages
+// # Rotations, outages and revocations
 //
 // A blob names the version of its key. Sealing uses the newest version, and needs an answer from the cluster that is at most one
-// second old. Unsealing needs the cluster only to fetch a key, which then stays in memory for an hour, or until the policy's
-// versions change. So while the cluster is away, a running program cannot seal, but can unseal with the keys that it holds.
+// second old. So a program cannot seal during an outage. Unsealing needs the cluster only to fetch a key. The package promises:
+//
+//   - A key that was in use keeps unsealing for at least 30 minutes of an outage. After an hour, the keys are dropped.
+//   - A revoked build that reaches the cluster stops sealing and unsealing within 10 seconds. A host can delay that by causing an outage.
+//   - Requests to the cluster do not grow with the number of bad blobs, so you can unseal what strangers send.
+//   - Every change of state is logged once, and [Keys.Ready] reports it.
+//
+// A rotation changes no blob. To finish one, seal the blobs again with the help of [Keys.Outdated].
 //
 // A call that needs the cluster tries all nodes until its context ends. Give it a deadline to get [ErrUnavailable] instead of waiting.
 //
@@ -58,11 +65,11 @@
 //	CLAVIGER_SIM          world file of the simulator; default claviger-dev/world.json, in this folder or above
 //	CLAVIGER_MACHINE      name of the simulated machine; default the host name
 //	CLAVIGER_SIM_KIND     its TEE: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro; default sgx
-//	CLAVIGER_SIM_VERSION  the build; the simulator measures this and the program's name instead of its code; default 1
+//	CLAVIGER_SIM_VERSION  the build; the simulator measures this and the name in Open instead of the code; default 1
 //
 // # Which package for which job
 //
-//   - Seal blobs and files, or get a key for another library: this package.
+//   - Seal blobs and files, get a key for another library, or receive files that were encrypted with age: this package.
 //   - Write a service with rollback-protected storage and end-to-end encrypted requests: [github.com/claviger/claviger/enclave/app].
 //   - Test either kind of program against moves, upgrades and outages: [github.com/claviger/claviger/enclave/app/apptest].
 //   - Call such a service: [github.com/claviger/claviger/enclave/webhost/client].

@@ -11,6 +11,10 @@ import (
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/app/apptest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 )
 
 func TestMain(m *testing.M) {
@@ -50,6 +54,45 @@ var (
 
 // openOn replaces Open in the examples, whose cluster does not exist yet when they are compiled.
 func openOn(machine string) *claviger.Keys { return exampleFixture().openKeys(examples, machine) }
+
+// rotateKeys returns when every program of the examples seals with a new version.
+func rotateKeys() {
+	exampleFixture().policy.Rotate()
+	awaitLease(examples)
+}
+
+// printRecipient stands for 'claviger key public --age'.
+func printRecipient(name string, version uint64) string {
+	return exampleFixture().recipientOf(examples, name, version)
+}
+
+// recipientOf asks the cluster as an outsider does, without evidence.
+func (f *fixture) recipientOf(t testing.TB, name string, version uint64) string {
+	t.Helper()
+	file, err := clusterfile.Parse(f.site.ClusterFile())
+	if err != nil {
+		t.Fatal(err)
+	}
+	world, err := sim.OpenWorld(f.site.Machine("outsider").Getenv("CLAVIGER_SIM"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	outsider, err := client.New(client.Config{ClusterID: file.ClusterID, Endpoints: file.Endpoints, Root: world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer outsider.Close()
+	reply, err := outsider.PublicKey(t.Context(), api.PublicKeyRequest{
+		Constraint: f.build.Policy,
+		Name:       f.build.Name + "/key/" + name,
+		Purpose:    "age",
+		Version:    api.Version{Generation: api.FirstGeneration, Counter: version},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return reply.Recipient
+}
 
 // exampleTB has the methods of testing.TB that apptest calls, because an example has no testing.T.
 type exampleTB struct {

@@ -112,9 +112,10 @@ func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
 	site.RecoverCluster()
 	return func() {
 		site.LoseCluster()
+		mustSucceed(t, os.RemoveAll(filepath.Join(site.nodeDisks, "kds-copy"))) // of an earlier restore
 		mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
 		silent := slog.New(slog.DiscardHandler)
-		site.kds = mustGet(simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
+		site.kds = mustGet(simcluster.RestartWithLoss(site.t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
 		site.lostCluster = nil
 	}
 }

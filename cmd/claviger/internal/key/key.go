@@ -309,7 +309,7 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 	}
 	cluster.Register(s, cmd.Flags())
 	key.Register(cmd, "`constraint` that the private key is bound to, such as POLICY:<id>; on the simulator also TEAM/NAME")
-	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
+	cmd.Flags().StringVar(&app, "app", "", "`name` of the app or program whose code gets the key with App.Key, Keys.Key or Keys.Identity")
 	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")
 	return cmd

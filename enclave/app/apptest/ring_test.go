@@ -1,0 +1,385 @@
+package apptest
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"flag"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+const fixedRingSeeds = 12
+
+var (
+	firstRingSeed = flag.Uint64("ring.seed", 1, "the first seed of TestRingKeepsItsPromises")
+	ringSeedCount = flag.Uint64("ring.seeds", fixedRingSeeds, "the number of its sequences")
+)
+
+// TestRingKeepsItsPromises checks the four promises of package blobs, on generated sequences of calls, outages, rotations,
+// revocations and restores. The node is real, and the time is fake. Every third sequence runs an app instead of the root package.
+// ring_model_test.go has the expectations.
+func TestRingKeepsItsPromises(t *testing.T) {
+	testtier.Long(t)
+	checked := map[string]int{}
+	for seed := *firstRingSeed; seed < *firstRingSeed+*ringSeedCount; seed++ {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+				s := newRingSequence(t, network, seed)
+				for range 40 {
+					s.playRandomStep()
+				}
+				for check := range s.checked {
+					checked[check]++
+				}
+			})
+		})
+	}
+	for _, check := range slices.Sorted(maps.Keys(checked)) {
+		t.Logf("%d of %d sequences checked %s", checked[check], *ringSeedCount, check)
+	}
+	for _, check := range []string{checkedOutage, checkedRevocation, checkedFlood, checkedState} {
+		if checked[check] == 0 && *ringSeedCount >= fixedRingSeeds {
+			t.Errorf("no sequence checked %s", check)
+		}
+	}
+}
+
+// sealingProgram is a claviger.Keys or an app.App.
+type sealingProgram interface {
+	Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error)
+	Unseal(ctx context.Context, blob, additionalData []byte) ([]byte, error)
+	Ready() error
+}
+
+// ringSequence is one program with its cluster.
+type ringSequence struct {
+	ringModel
+	random  *rand.Rand
+	network *hostNetwork
+	site    *Site
+	policy  *Policy
+	build   app.Config
+	program sealingProgram
+
+	blobs           [][]byte
+	restoreSnapshot func() // nil without a snapshot
+	atSnapshot      policyFacts
+}
+
+func newRingSequence(t *testing.T, network *hostNetwork, seed uint64) *ringSequence {
+	s := &ringSequence{random: rand.New(rand.NewPCG(seed, 0)), network: network, site: New(exemptTB{t})}
+	s.ringModel = newRingModel(t, seed%3 == 0)
+	s.build = app.Config{Name: "orders"}
+	s.policy = s.site.Policy(s.build)
+	s.build.Policy = s.policy.Constraint()
+
+	logged := s.build
+	s.log = new(processtest.Log)
+	logged.Logger = slog.New(slog.NewTextHandler(s.log, nil))
+	if s.isApp {
+		s.program = s.workloadMachine("m").Start(logged).App
+	} else {
+		s.program = mustGet(s.workloadMachine("m").Keys(logged))(t)
+	}
+	s.seal()
+	return s
+}
+
+// workloadMachine returns a machine that outages affect.
+func (s *ringSequence) workloadMachine(name string) *Machine {
+	site := *s.site
+	site.t = s.t
+	return site.Machine(name)
+}
+
+func (s *ringSequence) playRandomStep() {
+	isCut := s.outage != noOutage
+	steps := []struct {
+		weight   int
+		possible bool
+		play     func()
+	}{
+		{6, true, s.seal},
+		{10, true, s.unsealAny},
+		{5, true, s.waitBriefly},
+		{1, true, s.waitLong},
+		{4, isCut, s.waitLong},
+		{5, true, s.settle},
+		{3, !isCut, s.beginOutage},
+		{4, isCut, s.endOutage},
+		{3, true, s.rotate},
+		{2, s.newest-1 > s.disabled, s.disable},
+		{3, s.disabled > 0, s.enable},
+		{2, s.allowed, s.revoke},
+		{6, !s.allowed, s.allow},
+		{1, s.restoreSnapshot == nil, s.takeSnapshot},
+		{2, s.restoreSnapshot != nil, s.restoreWithLoss},
+		{5, s.unconfirmed, s.confirm},
+		{1, !isCut, s.flood},
+	}
+	var choices []func()
+	for _, step := range steps {
+		if step.possible {
+			choices = append(choices, slices.Repeat([]func(){step.play}, step.weight)...)
+		}
+	}
+	choices[s.random.IntN(len(choices))]()
+}
+
+// callContext has a deadline that outlasts a reconnection, but keeps the calls of an outage short.
+func (s *ringSequence) callContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(s.t.Context(), 20*time.Second)
+}
+
+func (s *ringSequence) versionOf(blob []byte) uint64 {
+	return mustGet(seal.Inspect(bytes.NewReader(blob)))(s.t).Version.Counter
+}
+
+func (s *ringSequence) seal() {
+	ctx, cancel := s.callContext()
+	defer cancel()
+	s.note("seal")
+	called := time.Now()
+	blob, err := s.program.Seal(ctx, []byte("two chairs"), nil)
+	if err != nil {
+		s.judgeRefusedSeal(called, err)
+		return
+	}
+	s.judgeSeal(called, s.versionOf(blob))
+	s.blobs = append(s.blobs, blob)
+}
+
+func (s *ringSequence) unsealAny() { s.unseal(s.blobs[s.random.IntN(len(s.blobs))]) }
+
+func (s *ringSequence) unseal(blob []byte) {
+	ctx, cancel := s.callContext()
+	defer cancel()
+	s.note("unseal a blob of version %d", s.versionOf(blob))
+	called := time.Now()
+	text, err := s.program.Unseal(ctx, blob, nil)
+	if err == nil && string(text) != "two chairs" {
+		s.fail("Unseal has returned %q", text)
+	}
+	s.judgeUnseal(called, s.versionOf(blob), err)
+}
+
+func (s *ringSequence) wait(d time.Duration) {
+	s.note("wait %v", d)
+	time.Sleep(d)
+}
+
+func (s *ringSequence) waitBriefly() {
+	s.wait([]time.Duration{time.Millisecond, 900 * time.Millisecond, time.Second, 4 * time.Second, 10 * time.Second}[s.random.IntN(5)])
+}
+
+func (s *ringSequence) waitLong() {
+	s.wait(time.Duration(5+s.random.IntN(25)) * time.Minute)
+	s.unsealAny()
+}
+
+func (s *ringSequence) settle() {
+	s.wait(settlingTime)
+	s.judgeState(s.program.Ready())
+}
+
+func (s *ringSequence) beginOutage() {
+	kind := []outageKind{refusingOutage, silentOutage}[s.random.IntN(2)]
+	s.network.setOutage(kind)
+	s.change("begin an outage: "+string(kind), func() { s.outage = kind })
+}
+
+func (s *ringSequence) endOutage() {
+	s.network.setOutage(noOutage)
+	s.change("end the outage", func() { s.outage = noOutage })
+	s.sometimesCallAfter(revocationDelay)
+}
+
+// rotate sometimes lets another replica seal a blob at once, which the program must open although its last answer is recent.
+func (s *ringSequence) rotate() {
+	s.policy.Rotate()
+	s.change("rotate", func() { s.newest++ })
+	if s.outage != noOutage || !s.allowed || s.unconfirmed || s.random.IntN(2) == 0 {
+		return
+	}
+	replica := mustGet(s.workloadMachine("replica").Keys(s.build))(s.t)
+	blob := mustGet(replica.Seal(s.t.Context(), []byte("two chairs"), nil))(s.t)
+	mustSucceed(s.t, replica.Close())
+	s.blobs = append(s.blobs, blob)
+	s.unseal(blob)
+}
+
+func (s *ringSequence) disable() {
+	s.policy.Disable()
+	s.change("disable", func() { s.disabled = s.newest - 1 })
+	s.sometimesCallAfter(revocationDelay)
+}
+
+func (s *ringSequence) enable() {
+	s.policy.Enable()
+	s.change("enable", func() { s.disabled = 0 })
+}
+
+func (s *ringSequence) revoke() {
+	s.policy.Allow()
+	s.change("revoke", func() { s.allowed = false })
+	s.sometimesCallAfter(revocationDelay)
+}
+
+// sometimesCallAfter makes calls at the moment from which a promise applies.
+func (s *ringSequence) sometimesCallAfter(d time.Duration) {
+	if s.random.IntN(2) == 0 {
+		s.wait(d)
+		s.unsealAny()
+		s.seal()
+	}
+}
+
+func (s *ringSequence) allow() {
+	s.policy.Allow(s.build)
+	s.change("allow", func() { s.allowed = true })
+}
+
+func (s *ringSequence) takeSnapshot() {
+	s.restoreSnapshot = cutPowerAndTakeSnapshot(s.t, s.site)
+	s.atSnapshot = s.policyFacts
+	s.noteRestore("take a snapshot during a power cut", s.policyFacts)
+}
+
+func (s *ringSequence) restoreWithLoss() {
+	s.restoreSnapshot()
+	s.restoreSnapshot = nil
+	restored := s.atSnapshot
+	restored.unconfirmed = true
+	s.noteRestore("restore the snapshot", restored)
+	s.blobs = slices.DeleteFunc(s.blobs, func(blob []byte) bool { return s.versionOf(blob) > s.newest })
+	s.sometimesCallAfter(leaseTime)
+}
+
+func (s *ringSequence) confirm() {
+	confirmPolicy(s.t, s.policy)
+	s.change("confirm", func() { s.unconfirmed = false })
+}
+
+// flood hands the program altered blobs, as the client of a web service can. Some of these clients hang up at once.
+func (s *ringSequence) flood() {
+	const count = 300
+	s.note("unseal %d altered blobs", count)
+	began := time.Now()
+	before := countRequests(s.t, s.site)
+	for range count {
+		ctx, cancel := s.callContext()
+		if s.random.IntN(10) == 0 {
+			go cancel()
+		}
+		if _, err := s.program.Unseal(ctx, s.alteredBlob(), nil); err == nil {
+			s.fail("an altered blob opens")
+		}
+		cancel()
+	}
+	s.judgeFlood(countRequests(s.t, s.site)-before, time.Since(began))
+	if s.random.IntN(2) == 0 {
+		s.rotate()
+	}
+}
+
+func (s *ringSequence) alteredBlob() []byte {
+	const generationAt, counterAt, rootAt, constraintAt = 40, 48, 56, 92 // see enclave/seal/DESIGN.md
+	blob := slices.Clone(s.blobs[s.random.IntN(len(s.blobs))])
+	blob[len(blob)-1] ^= 1
+	switch kind := s.random.IntN(50); {
+	case kind == 0:
+		binary.BigEndian.PutUint64(blob[counterAt:], s.newest+1)
+	case kind < 10:
+		binary.BigEndian.PutUint64(blob[counterAt:], 1+s.random.Uint64N(s.newest))
+	case kind < 20:
+		binary.BigEndian.PutUint64(blob[counterAt:], s.random.Uint64())
+	case kind < 30:
+		binary.BigEndian.PutUint64(blob[generationAt:], s.random.Uint64())
+	case kind < 40:
+		binary.BigEndian.PutUint64(blob[rootAt:], s.random.Uint64())
+	default:
+		copy(blob[constraintAt+len("POLICY:"):], fmt.Sprintf("%016x", s.random.Uint64()))
+	}
+	return blob
+}
+
+// An idle agent polls every 4.85 seconds.
+func TestIdleProgramSendsNoMoreRequestsThanAnAgent(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		const idle, agentInterval = 10 * time.Minute, 4850 * time.Millisecond
+		s := newRingSequence(t, network, 1)
+		before := countRequests(t, s.site)
+		time.Sleep(idle)
+		if got, limit := countRequests(t, s.site)-before, int(idle/agentInterval); got > limit {
+			t.Errorf("%d requests in %v, want at most %d", got, idle, limit)
+		}
+	})
+}
+
+func TestFirstCallsNeedFewRequests(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		for _, c := range []struct {
+			name  string
+			limit int
+			call  func()
+		}{{"Unseal", 2, s.unsealAny}, {"Seal", 3, s.seal}} {
+			before := countRequests(t, s.site)
+			s.program = mustGet(s.workloadMachine("other").Keys(s.build))(t)
+			c.call()
+			got := countRequests(t, s.site) - before
+			t.Logf("%d requests from the start to the first %s", got, c.name)
+			if got > c.limit {
+				t.Errorf("%d requests from the start to the first %s, want at most %d", got, c.name, c.limit)
+			}
+		}
+	})
+}
+
+func TestOutageBeforeTheFirstCallDoesNotStopUnsealing(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		started := mustGet(s.workloadMachine("other").Keys(s.build))(t)
+		network.setOutage(refusingOutage)
+		ctx, cancel := s.callContext()
+		defer cancel()
+		mustGet(started.Unseal(ctx, s.blobs[0], nil))(t)
+
+		time.Sleep(2 * time.Second)
+		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := started.Seal(ctx, nil, nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
+			t.Errorf("Seal with a short deadline: got %v, want an error that names the cause", err)
+		}
+	})
+}
+
+func TestKeyInUseOutlastsAShortOutage(t *testing.T) {
+	testtier.Long(t)
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		const outageBegins, step = time.Hour - 10*time.Second, 10 * time.Second
+		for age := time.Duration(0); age <= outageBegins+2*time.Minute; age += step {
+			if age == outageBegins {
+				s.beginOutage()
+			}
+			s.unsealAny()
+			time.Sleep(step)
+		}
+		if !s.checked[checkedOutage] {
+			t.Error("no call fell into the outage")
+		}
+	})
+}
