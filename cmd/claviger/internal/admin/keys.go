@@ -150,7 +150,7 @@ func (st *keyStep) checkMove(holders []string) error {
 		return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
 	case movesProgram && st.Generation == 0 && p.RootOf(st.Counter) < st.newestRoot:
 		return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
-			"For version 2.%d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", st.Counter, st.Counter)
+			"For version 2.%d of 'claviger run', write --generation 2. For sealed blobs, Go programs, apps and transit, write --generation 1", st.Counter, st.Counter)
 	}
 	return nil
 }
