@@ -155,6 +155,11 @@ func TestConfigurations(t *testing.T) {
 	}
 	defer taken.Close()
 	letters := map[string]app.Topic{"a": {Handle: func(context.Context, *app.Tx, *app.Letter) error { return nil }}}
+	pin := []byte(strings.Replace(string(site.ClusterFile()), "{", `{"policy": "`+strings.Repeat("5e", 32)+`",`, 1))
+	withOtherPolicy := func(c *app.Config) {
+		c.Cluster = pin
+		c.Policy = "POLICY:" + strings.Repeat("4e", 32)
+	}
 	for name, tc := range map[string]struct {
 		change func(*app.Config)
 		env    []string
@@ -164,6 +169,8 @@ func TestConfigurations(t *testing.T) {
 		"a name of a path":    {func(c *app.Config) { c.Name = "../shop" }, nil, "use 1 to 64 characters from a-z"},
 		"no cluster file":     {func(c *app.Config) { c.Cluster = []byte("{}") }, nil, "Cluster: not a cluster file"},
 		"a policy's name":     {func(c *app.Config) { c.Policy = "acme/orders" }, nil, "Policy: "},
+		"a pin, no policy":    {func(c *app.Config) { c.Cluster = pin }, nil, `remove the field "policy"`},
+		"another policy":      {withOtherPolicy, nil, "set Config.Policy to POLICY:5e5e"},
 		"no list of nodes":    {nil, []string{"CLAVIGER_ENDPOINTS", "here"}, "is not host:port"},
 		"no duration":         {nil, []string{"CLAVIGER_WAIT", "long"}, "use a duration"},
 		"no list of ports":    {nil, []string{"CLAVIGER_VSOCK", "8001"}, "write each node once"},

@@ -36,6 +36,8 @@ type Config struct {
 	// is data.
 	Name string
 	// Cluster is the content of the cluster file. It decides which cluster the app trusts. Embed it, so that it is measured.
+	// 'claviger cluster status --pin' prints one that also refuses nodes of an earlier epoch or node policy. If the
+	// file names a policy, Policy must be the same.
 	Cluster []byte
 	// Policy is the constraint that decides which builds get the app's keys and data. Use POLICY:<id> for builds that people approve, or
 	// S:<signer> PROD:<n>. If it is empty, only this build gets them, so the next build starts without data.
@@ -51,7 +53,8 @@ type Config struct {
 	// read your data, but the host can obtain its keys and read the messages sent to it.
 	SealToSigner bool
 	// MinEpoch is the lowest epoch of the cluster that the app trusts. After a recovery of the cluster, set it to the new epoch in the next build.
-	// Otherwise a host that has kept old nodes alive can lead the app back to them.
+	// Otherwise a host that has kept old nodes alive can lead the app back to them. If the cluster file has a higher
+	// min_epoch, that applies.
 	MinEpoch uint64
 	// Topics has the handlers for letters from clients, by topic. Letters are encrypted end to end. If there is a topic, the app accepts letters
 	// over HTTP.
@@ -109,6 +112,9 @@ func (c *Config) checkAndParse() (*clusterfile.File, error) {
 			return nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
 		}
 		c.Policy = p.String()
+	}
+	if err := file.CheckPolicy(c.Policy, "Config.Policy"); err != nil {
+		return nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
 	}
 	if err := c.program().OverrideEndpoints(file); err != nil {
 		return nil, err

@@ -135,7 +135,7 @@ var importTable = map[string]rule{
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api"}},
 	"internal/lifecycle/outage":     {may: []string{"kds/api", "kds/client", "internal/readiness"}},
 	"internal/lifecycle/holder": {may: []string{
-		"enclave/seal", "internal/platform", "internal/platform/addressbook", "kds/client",
+		"attest/ratls", "enclave/seal", "internal/platform", "internal/platform/addressbook", "kds/client",
 	}},
 	"internal/lifecycle/stores": {may: []string{
 		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/admission",

@@ -51,6 +51,11 @@ func (c *Config) checkClusterFile(p Platform) error {
 	if err != nil {
 		return err
 	}
+	if file.Policy != "" {
+		if _, err := configuredRuntime(c.Runtime, c.Data, file); err != nil {
+			return err
+		}
+	}
 	return p.Join(file)
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
 func validConfig() Config {
@@ -168,5 +169,19 @@ func TestPathsInStoreFollowTheFile(t *testing.T) {
 	c.Store, c.Address = "postgres://shop:100%sure@db/shop", "http://10.0.0.7:7401"
 	if err := c.Resolve(t.TempDir()); err == nil || !strings.Contains(err.Error(), "store: ") || strings.Contains(err.Error(), "sure") {
 		t.Errorf("a URL that cannot be read: %v; want an error that names store and hides the password", err)
+	}
+}
+
+func TestClusterFileCannotChooseTheRuntime(t *testing.T) {
+	t.Parallel()
+	pin := &clusterfile.File{Policy: "POLICY:" + strings.Repeat("5e", 32)}
+	for _, setting := range []string{"", "POLICY:" + strings.Repeat("4e", 32)} {
+		_, err := configuredRuntime(setting, t.TempDir(), pin)
+		if !errors.Is(err, clusterfile.ErrPolicy) || !errors.Is(err, daemon.ErrConfig) {
+			t.Errorf("runtime %q: %v, want ErrPolicy and ErrConfig", setting, err)
+		}
+	}
+	if got, err := configuredRuntime(pin.Policy, t.TempDir(), pin); got != pin.Policy {
+		t.Errorf("the file's own policy: got %q, %v; want it accepted", got, err)
 	}
 }

@@ -105,18 +105,12 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if err != nil && !buildNotNeeded {
 		return nil, err
 	}
-	configured, err := parseRuntimeConstraint(p.Runtime)
-	if err != nil {
-		return nil, err
-	}
 	if err := durable.MkdirAll(p.Data, 0o700); err != nil {
 		return nil, err
 	}
-	if configured == "" {
-		configured, err = readRuntimeFile(p.Data)
-		if err != nil {
-			return nil, err
-		}
+	configured, err := configuredRuntime(p.Runtime, p.Data, p.Platform.Cluster)
+	if err != nil {
+		return nil, err
 	}
 	if err := p.Limits.applyDefaultsAndCheck(); err != nil {
 		return nil, err
@@ -193,7 +187,7 @@ func (s *Service) awaitCluster(ctx context.Context, onWait func(error)) error {
 	_, err := retryOnTimeout(ctx, onWait, func(ctx context.Context) (api.PublicKeyReply, error) {
 		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.constraints.runtime))
 		if err != nil {
-			return key, fmt.Errorf("asking the cluster for the runtime's public key: %w", err)
+			return key, fmt.Errorf("asking the cluster for the runtime's public key: %w", holder.ExplainMinimums(err))
 		}
 		return key, nil
 	})
@@ -278,6 +272,25 @@ func (s *Service) Close() error {
 		errs = append(errs, s.client.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// configuredRuntime returns the constraint of the setting "runtime", or else of the data directory's runtime file, or
+// "". It refuses a cluster file that names another policy.
+func configuredRuntime(setting, dataDir string, file *clusterfile.File) (string, error) {
+	configured, err := parseRuntimeConstraint(setting)
+	if err != nil {
+		return "", err
+	}
+	if configured == "" {
+		configured, err = readRuntimeFile(dataDir)
+		if err != nil {
+			return "", err
+		}
+	}
+	if err := file.CheckPolicy(configured, "'runtime'"); err != nil {
+		return "", fmt.Errorf("%w: %w", daemon.ErrConfig, err)
+	}
+	return configured, nil
 }
 
 // parseRuntimeConstraint parses the setting "runtime", and returns it in canonical form. It accepts only a policy or a single

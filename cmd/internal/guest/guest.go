@@ -117,6 +117,9 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 	if err := sess.setConstraints(ctx, place, cmp.Or(f.policy, bound)); err != nil {
 		return err
 	}
+	if err := place.Cluster.CheckPolicy(sess.policy, "--policy or 'policy' in guest.yaml"); err != nil {
+		return &cli.UsageError{Err: err}
+	}
 	if f.requirePolicy && !strings.HasPrefix(sess.policy, "POLICY:") {
 		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
 			"To continue without a policy, pass --require-policy=false", configFile)
@@ -189,7 +192,7 @@ func (sess *session) withTimeout(ctx context.Context, call func(context.Context)
 		sess.warn(fmt.Sprintf("%v; waiting for up to %s", err, sess.timeout))
 		err = sess.retryUntilApproved(ctx, call, err)
 	}
-	return sess.addAllowHint(explainTimeout(err, sess.endpoints))
+	return sess.addAllowHint(holder.ExplainMinimums(explainTimeout(err, sess.endpoints)))
 }
 
 // callAndWarnIfSlow makes one call. With a long timeout, it warns if the call takes more than warnAfter.

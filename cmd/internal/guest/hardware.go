@@ -176,14 +176,27 @@ func (h *Hardware) Check(s *cli.Streams, name string) error {
 			f.Add("cluster", p.Join(file))
 		}
 		f.Add("vsock", c.Vsock.Check())
-		if c.Policy != "" {
-			_, err := policy.ReadConstraint(c.Policy)
-			f.Add("policy", err)
-		}
+		f.Add("policy", c.checkPolicy(p.Cluster))
 		if c.Collateral != nil && c.Collateral.Dir != "" {
 			f.Collateral(c.Collateral, p.Root, time.Now())
 		}
 	})
+}
+
+// checkPolicy parses the policy, and compares it with that of the cluster file, unless the file is nil.
+func (c *Config) checkPolicy(file *clusterfile.File) error {
+	configured := ""
+	if c.Policy != "" {
+		constraint, err := policy.ReadConstraint(c.Policy)
+		if err != nil {
+			return err
+		}
+		configured = constraint.String()
+	}
+	if file == nil {
+		return nil
+	}
+	return file.CheckPolicy(configured, "'policy'")
 }
 
 // pinnedClusterID returns the cluster ID that the binary or the configuration pins, or zero. If both pin one, they must agree.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/addressbook"
@@ -42,11 +43,23 @@ func Client(p *platform.Place) (*client.Client, error) {
 	return client.New(cfg)
 }
 
-// ExplainMinimums adds a remedy if the nodes are behind the cluster file's min_node_policy. It returns any other error unchanged.
+// ExplainMinimums adds a remedy if the nodes are behind the cluster file's min_epoch or min_node_policy. It returns any
+// other error unchanged.
 func ExplainMinimums(err error) error {
-	if !errors.Is(err, client.ErrNodePolicy) {
-		return err
+	switch {
+	case errors.Is(err, ratls.ErrEpoch):
+		return fmt.Errorf("the nodes belong to an epoch before the cluster file's min_epoch, or before one that has "+
+			"answered already. If a restore has replaced them, use the addresses of the current nodes. %s: %w",
+			LowerEpochAdvice, err)
+	case errors.Is(err, client.ErrNodePolicy):
+		return fmt.Errorf("the nodes show a node policy from before the cluster file's min_node_policy, so they may run "+
+			"a revoked build. If the cluster was restored from an older snapshot, its operators must repair it, and sign "+
+			"the node policy again with 'claviger cluster policy --renew --key KEY': %w", err)
 	}
-	return fmt.Errorf("the nodes show a node policy from before the cluster file's min_node_policy, so they may run a revoked build. "+
-		"If the cluster was restored from an older snapshot, its operators must sign the node policy again: %w", err)
+	return err
 }
+
+// LowerEpochAdvice is for operators who have lost all records of their latest epoch. Their restore then counts on from
+// the snapshot's epoch.
+const LowerEpochAdvice = "If the cluster was restored under a lower epoch number than it once had, its operators must " +
+	"restore it again, and choose a higher one with 'claviger cluster recover approve --epoch'"

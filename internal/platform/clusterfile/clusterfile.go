@@ -39,6 +39,8 @@ var (
 	ErrInvalid = errors.New("not a cluster file")
 	// ErrPinned means that a file names a different cluster than the one that its reader was built for.
 	ErrPinned = errors.New("the cluster file does not match the pinned cluster id")
+	// ErrPolicy means that a file names a policy, and its reader's configuration names none or another.
+	ErrPolicy = errors.New("the cluster file names a policy that is not the configured one")
 )
 
 // File is the content of a cluster file.
@@ -60,6 +62,21 @@ func (f *File) Require(epoch uint64, nodePolicy api.NodePolicy) {
 	f.MinEpoch = epoch
 	f.MinNodePolicy = nodePolicy.Version
 	f.MinNodePolicyEpoch = nodePolicy.Epoch
+}
+
+// HasMinimums reports whether the file has both a lowest epoch and a lowest node policy.
+func (f *File) HasMinimums() bool { return f.MinEpoch > 0 && f.MinNodePolicy > 0 }
+
+// CheckPolicy returns ErrPolicy if the file names another policy than the canonical constraint that its reader is
+// configured with. A reader never adopts the file's policy, because the host may have supplied the file. The message
+// names the setting that holds the constraint.
+func (f *File) CheckPolicy(configured, setting string) error {
+	if f.Policy == "" || f.Policy == configured {
+		return nil
+	}
+	return fmt.Errorf("%w. To keep today's keys, remove the field \"policy\" from the file. To use the policy instead, "+
+		"set %s to %s; it has other keys, so migrate existing data as in docs/how-to/handover.md",
+		ErrPolicy, setting, f.Policy)
 }
 
 // Marshal returns the content of the file.
