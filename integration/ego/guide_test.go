@@ -62,6 +62,7 @@ func TestUnitsRestartACrashedDaemon(t *testing.T) {
 //   - The scripts in testdata/tools stand in for EGo's tools and SSH, and 'go install' is a dry run.
 //   - The nodes are egoguest on free ports, the commands trust the simulator, and all collateral comes from a simulated PCCS.
 //   - The sealing program is compiled to trust the simulated root; see writeOverlay.
+//   - The pin of a simulated cluster is written as the development pin, so the test copies it to production.json.
 func testGuide(t *testing.T) {
 	w := newWorkstation(t)
 	adapt := strings.NewReplacer(
@@ -81,6 +82,8 @@ func testGuide(t *testing.T) {
 			nodes = w.startNodes()
 		case strings.HasPrefix(command, "claviger cluster init"):
 			w.useSimulatedCollateral()
+		case strings.HasPrefix(command, "claviger init seal"):
+			w.typeCommand("cp orders/claviger.json orders/production.json")
 		}
 	}
 	w.checkProgramUnseals("app.example")

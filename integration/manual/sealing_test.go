@@ -33,5 +33,11 @@ func followSealing(r *pageReader) {
 	if lines == 0 || lines > maxMainLines || imports != 1 || info.Size() > maxBinarySize {
 		r.t.Errorf("want at most %d lines, one import, and at most %d bytes", maxMainLines, maxBinarySize)
 	}
-	r.runCommand("! go run -tags nosim .", "claviger: invalid configuration: the pin: .* built without the simulator")
+	r.runCommand("! go run -tags nosim .", "the pin: it is empty; .* --pin >production.json")
+	r.runCommand("cp claviger.json production.json && ! go run -tags nosim .",
+		"claviger: invalid configuration: the pin: .* built without the simulator")
+
+	// A clone lacks the development pin. It compiles, and runs after one command.
+	r.runCommand("rm claviger.json && ! go run .", "run 'claviger init seal \\.'")
+	r.runCommand("claviger init seal . && go run .", "contains: two chairs")
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"strings"
 
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
@@ -12,13 +13,25 @@ import (
 // PinFile is the usual name of the pin.
 const PinFile = "claviger.json"
 
-const pinAdvice = "write it with: claviger policy show TEAM/NAME --pin >" + PinFile
+const (
+	pinCommand = "write it with: claviger policy show TEAM/NAME --pin >"
+	pinAdvice  = pinCommand + PinFile
+)
 
-// ReadPin returns the content of the only file in fsys. The file's name is free, so that build tags can choose between pins.
+// PlaceholderSuffix marks a file that ReadPin ignores. It lets a pattern of go:embed match in a clone without a pin.
+const PlaceholderSuffix = ".placeholder"
+
+// ReadPin returns the content of the only file in fsys, apart from placeholders. The file's name is free, so that build
+// tags can choose between pins.
 func ReadPin(fsys fs.FS) ([]byte, error) {
 	var names []string
+	hasPlaceholder := false
 	err := fs.WalkDir(fsys, ".", func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() {
+		switch {
+		case err != nil || entry.IsDir():
+		case strings.HasSuffix(name, PlaceholderSuffix):
+			hasPlaceholder = true
+		default:
 			names = append(names, name)
 		}
 		return err
@@ -26,13 +39,20 @@ func ReadPin(fsys fs.FS) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("%w: the pin: %w", ErrConfig, err)
+	case len(names) == 0 && hasPlaceholder:
+		return nil, fmt.Errorf("%w: the development pin is missing: start 'claviger dev', "+
+			"and run 'claviger init seal .' in the program's folder", ErrConfig)
 	case len(names) == 0:
 		return nil, fmt.Errorf("%w: the pin is missing: put '//go:embed %s' above its variable, and %s", ErrConfig, PinFile, pinAdvice)
 	case len(names) > 1:
 		return nil, fmt.Errorf("%w: the pin has %d files, such as %s and %s: embed only %s in its variable",
 			ErrConfig, len(names), names[0], names[1], PinFile)
 	}
-	return fs.ReadFile(fsys, names[0])
+	content, err := fs.ReadFile(fsys, names[0])
+	if err == nil && len(bytes.TrimSpace(content)) == 0 { // ParsePin cannot name the file
+		return nil, fmt.Errorf("%w: the pin: it is empty; %s%s", ErrConfig, pinCommand, names[0])
+	}
+	return content, err
 }
 
 // ParsePin reads a cluster file that names a policy and an epoch. It is everything that a program trusts.

@@ -82,3 +82,20 @@ func TestPinIsTheOnlyEmbeddedFile(t *testing.T) {
 		t.Errorf("two files: got %v, want ErrConfig", err)
 	}
 }
+
+func TestCloneWithoutAPinNamesTheCommand(t *testing.T) {
+	t.Parallel()
+	clone := fstest.MapFS{sealing.PinFile + sealing.PlaceholderSuffix: {Data: []byte("text")}}
+	for want, embedded := range map[string]fstest.MapFS{
+		"claviger init seal .":   clone,
+		"--pin >production.json": {"production.json": {}},
+	} {
+		if _, err := sealing.ReadPin(embedded); !errors.Is(err, sealing.ErrConfig) || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want ErrConfig with %q", err, want)
+		}
+	}
+	clone[sealing.PinFile] = &fstest.MapFile{Data: []byte("pin")}
+	if got, err := sealing.ReadPin(clone); err != nil || string(got) != "pin" {
+		t.Errorf("a pin beside the placeholder: got %q, %v; want its content", got, err)
+	}
+}

@@ -65,7 +65,9 @@ func (p *Program) openHardware(dataDir string) (*platform.Place, error) {
 	return platform.Open(platform.Options{Log: p.Log, Collateral: collateral})
 }
 
-var errWorldMismatch = errors.New("the world file does not belong to the embedded cluster: take both files from the same 'claviger dev' directory")
+var errWorldMismatch = errors.New("the world file does not belong to the embedded cluster. " +
+	"To pin your own 'claviger dev' in a program that seals, run 'claviger init seal .' in its folder. " +
+	"For an app, take both files from the same 'claviger dev' directory")
 
 // joinCluster gives the Place its cluster, and in a Nitro Enclave also the route to the nodes.
 func (p *Program) joinCluster(place *platform.Place, file *clusterfile.File) error {

@@ -3,6 +3,7 @@ package apptest
 import (
 	"context"
 	"fmt"
+	"testing"
 
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/attest"
@@ -10,6 +11,21 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sealing"
 )
+
+// Keys starts a simulated cluster with a policy that allows the named program, and returns what [claviger.Open] would
+// return to that program. Both end with the test. Each call starts another cluster, whose keys differ. To test a move,
+// a new build or a rotation, use [Machine.Keys].
+func Keys(t testing.TB, name string) *claviger.Keys {
+	t.Helper()
+	site := New(t)
+	build := app.Config{Name: name}
+	build.Policy = site.Policy(build).Constraint()
+	keys, err := site.Machine("here").Keys(build)
+	if err != nil {
+		t.Fatalf("opening the keys of %s: %v", name, err)
+	}
+	return keys
+}
 
 // Keys returns what [claviger.Open] would return to a build on this machine. The keys are closed when the test ends.
 //

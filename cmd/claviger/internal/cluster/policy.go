@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
@@ -22,6 +23,7 @@ type policyFlags struct {
 	statementFlags
 	add, remove, thenRemove []string
 	acceptWeak              bool // a weak constraint of --add causes a warning instead of an error
+	renew, ignoreJournal    bool
 }
 
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
@@ -38,13 +40,26 @@ To roll out new software or firmware, --add the new constraint, --then-remove th
 time. The cluster removes the old constraint when no member needs it. Another change of the policy or the operators cancels
 a pending removal.
 
-If the policy lists several firmware versions, --add the new build once for each. The command reports any that are missing.` + howToSign,
+If the policy lists several firmware versions, --add the new build once for each. The command reports any that are missing.
+
+--renew signs the policy again without a change. A restore from an older snapshot can lose the version that a program's
+cluster file requires. That program refuses the nodes until the operators have signed a node policy in the new epoch.
+Run 'claviger repair' first, so that you do not sign for a build whose removal was lost.` + howToSign,
 		Example: `  claviger cluster policy --cluster cluster.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key alice.key --out policy.json
   claviger cluster policy --cluster cluster.json --add "C:9f31… SEC:SECURE" --then-remove "C:40aa… SEC:SECURE" --key bob.key --with policy.json
   claviger cluster policy --cluster cluster.json --remove "C:40aa… SEC:SECURE" --key alice.key --key bob.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if f.renew {
+				if err := cli.Unused(cmd, "with --renew", "add", "remove", "then-remove"); err != nil {
+					return err
+				}
+				return f.run(cmd, s, f.buildRenewal)
+			}
+			if err := cli.Unused(cmd, "without --renew", "ignore-journal-unsafe"); err != nil {
+				return err
+			}
 			if len(f.add) == 0 && len(f.remove) == 0 && len(f.thenRemove) == 0 {
 				return f.showPolicy(cmd, s)
 			}
@@ -55,8 +70,43 @@ If the policy lists several firmware versions, --add the new build once for each
 	flags.StringArrayVar(&f.add, "add", nil, "`constraint` to add; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove", nil, "`constraint` to remove; may be repeated")
 	flags.StringArrayVar(&f.thenRemove, "then-remove", nil, "`constraint` to remove when no member needs it any more; may be repeated")
+	flags.BoolVar(&f.renew, "renew", false, "sign the policy again without a change, after a restore")
+	flags.BoolVar(&f.ignoreJournal, "ignore-journal-unsafe", false, "renew although your journal shows a build as removed")
 	f.register(s, flags)
 	return cmd
+}
+
+// buildRenewal returns the statement that repeats the current node policy. Every program accepts a node policy of the
+// new epoch, so it refuses if a restore has brought back a build that a signer has removed.
+func (f *policyFlags) buildRenewal(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
+	mandate, err := c.Mandate(m)
+	if err != nil {
+		return nil, nil, err
+	}
+	if !f.ignoreJournal {
+		if err := f.checkLostRemovals(c, m, &mandate); err != nil {
+			return nil, nil, err
+		}
+	}
+	return f.buildChange(c, m)
+}
+
+func (f *policyFlags) checkLostRemovals(c api.Cluster, m *api.Manifest, mandate *api.Mandate) error {
+	signed, err := journal.ReadSigner(f.cluster.Streams, journal.Paths(f.keys...), mandate.Operators.Keys...)
+	if err != nil {
+		return err
+	}
+	last := signed.LastNodePolicy(c.ClusterID, m)
+	if last == nil || mandate.Policy.Newer(last.NodePolicy) {
+		return nil
+	}
+	for _, text := range mandate.Policy.Constraints {
+		if slices.Contains(last.Revoked, text) {
+			return fmt.Errorf("the node policy allows %q, which you have removed (%s). Remove it again with --remove "+
+				"in place of --renew. If you still trust that build, add --ignore-journal-unsafe", text, last.Origin)
+		}
+	}
+	return nil
 }
 
 // buildChange applies the flags to the current node policy, and returns the statement body with its description. The
@@ -185,7 +235,7 @@ type policyView struct {
 
 func (f *policyFlags) showPolicy(cmd *cobra.Command, s *cli.Streams) error {
 	if f.hasSigningFlags() {
-		return cli.Usagef("--key, --with and --out require --add or --remove")
+		return cli.Usagef("--key, --with and --out require --add or --remove, or --renew")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)

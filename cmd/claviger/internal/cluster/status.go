@@ -15,6 +15,7 @@ func clusterStatusCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var voters int
 	var keyFile string
+	var pin bool
 	cmd := &cobra.Command{
 		Use: "status [DIR]", Short: "Show the cluster's id, epoch, policy, log and members",
 		Long: `Attests a node of the pinned cluster and shows the cluster's state. The manifest, identity key, log head and node policy are verified.
@@ -24,7 +25,10 @@ The output also counts the keys that a provider's firmware update would destroy 
 
 DIR is the cluster's folder or file, as for --cluster.
 
---wait waits up to --timeout until the cluster file exists and that many voters answer.`,
+--wait waits up to --timeout until the cluster file exists and that many voters answer.
+
+--pin prints only a cluster file for a guest, a function host or an app. A build with that file refuses nodes from
+before the current epoch and node policy. Do not redirect the output to the file that the command reads.`,
 		Example: "  claviger cluster status production\n  claviger cluster status --sim tour/world.json --wait 3",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -33,6 +37,11 @@ DIR is the cluster's folder or file, as for --cluster.
 					return cli.Usagef("the cluster is given twice, as %s and with --cluster; leave one out", args[0])
 				}
 				cluster.Cluster = args[0]
+			}
+			if pin {
+				if err := cli.Unused(cmd, "with --pin", "key"); err != nil {
+					return err
+				}
 			}
 			var operator ed25519.PrivateKey
 			if keyFile != "" {
@@ -47,6 +56,9 @@ DIR is the cluster's folder or file, as for --cluster.
 					return err
 				}
 			}
+			if pin {
+				return printCurrentFile(cmd.Context(), &cluster)
+			}
 			return cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				status := clusterstatus.Status(ctx, v)
 				if operator != nil {
@@ -59,5 +71,6 @@ DIR is the cluster's folder or file, as for --cluster.
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().IntVar(&voters, "wait", 0, "wait until this `number` of nodes vote and answer")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with one operator's secret key, to see which keys depend on a firmware")
+	cmd.Flags().BoolVar(&pin, "pin", false, "print only a cluster file with the current epoch and node policy as minimums")
 	return cmd
 }

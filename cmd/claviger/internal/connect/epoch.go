@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -20,9 +21,18 @@ import (
 // maxSpecFile is the maximum size of a cluster.yaml from which the epoch is read, in bytes.
 const maxSpecFile = 1 << 20
 
-// folderEpoch returns settings.min_epoch of the specification beside a cluster file, and the specification's path. It returns 0
+// recordedEpoch returns the higher of a cluster file's min_epoch and its folder's, and says where that is set.
+func recordedEpoch(name string, file *clusterfile.File) (epoch uint64, source string) {
+	epoch, path := FolderEpoch(name)
+	if file.MinEpoch > epoch {
+		return file.MinEpoch, "min_epoch in " + name
+	}
+	return epoch, "settings.min_epoch in " + path
+}
+
+// FolderEpoch returns settings.min_epoch of the specification beside a cluster file, and the specification's path. It returns 0
 // if there is none. It also does so for a damaged file, because an unfinished edit must not block a revocation.
-func folderEpoch(clusterFile string) (epoch uint64, path string) {
+func FolderEpoch(clusterFile string) (epoch uint64, path string) {
 	if filepath.Base(clusterFile) != clusterName {
 		return 0, "" // the folder around a renamed cluster file may belong to another cluster
 	}
@@ -55,12 +65,12 @@ func readMinEpoch(path string) (uint64, error) {
 	return spec.Settings.MinEpoch, nil
 }
 
-// explainEpoch adds to a failure to reach the cluster that the folder rules out earlier epochs, if it does.
+// explainEpoch adds to a failure to reach the cluster that a file rules out earlier epochs, if it does.
 func (t *Target) explainEpoch(err error) error {
 	if t.epochSource == "" || t.minEpoch <= 1 {
 		return err
 	}
-	return fmt.Errorf("%w\nOnly nodes of epoch %d or later count, because of settings.min_epoch in %s", err, t.minEpoch, t.epochSource)
+	return fmt.Errorf("%w\nOnly nodes of epoch %d or later count, because of %s", err, t.minEpoch, t.epochSource)
 }
 
 // openNewestEpoch is like open. If the first node to answer may be a survivor, it also asks the others for up to searchTimeout,

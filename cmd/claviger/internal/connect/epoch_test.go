@@ -29,10 +29,10 @@ func TestFolderEpoch(t *testing.T) {
 		"<<<<<<< HEAD\nsettings: {min_epoch: 3\n": 0,
 	} {
 		clitest.Write(t, "cluster.yaml", spec)
-		if got, _ := folderEpoch("cluster.json"); got != want {
+		if got, _ := FolderEpoch("cluster.json"); got != want {
 			t.Errorf("epoch of %q = %d, want %d", spec, got, want)
 		}
-		if got, _ := folderEpoch("other.json"); got != 0 {
+		if got, _ := FolderEpoch("other.json"); got != 0 {
 			t.Errorf("%q gives a renamed cluster file the epoch %d, want 0", spec, got)
 		}
 	}
@@ -89,6 +89,18 @@ func TestCommandsSkipAnEndedEpoch(t *testing.T) {
 				t.Fatalf("with only the cluster file: epoch %d, error %v; want epoch 2", epoch, err)
 			}
 		}
+
+		clitest.Write(t, "pin.json", strings.Replace(clitest.Read(t, "cluster.json"), "{", `{"min_epoch": 2,`, 1))
+		f.Cluster = "pin.json"
+		if epoch, err := epochThrough(survivor); err == nil || !strings.Contains(err.Error(), "min_epoch in pin.json") {
+			t.Errorf("with a pin, through the survivor: epoch %d, error %v; want a refusal that names the pin", epoch, err)
+		}
+		f.MinEpoch = 1
+		if epoch, err := epochThrough(survivor); epoch != 1 {
+			t.Errorf("with a pin and --min-epoch 1: epoch %d, error %v; want epoch 1", epoch, err)
+		}
+		f.MinEpoch = 0
+		f.Cluster = "cluster.json"
 
 		clitest.Write(t, "cluster.yaml", "settings: {min_epoch: 2}")
 		const reason = "because of settings.min_epoch in cluster.yaml"

@@ -11,9 +11,11 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds/api"
@@ -27,7 +29,7 @@ type Flags struct {
 	Sim       string
 	endpoints []string
 	Timeout   time.Duration
-	MinEpoch  uint64  // if 0, settings.min_epoch of the cluster folder applies
+	MinEpoch  uint64  // if 0, the min_epoch of the cluster file or of its folder applies
 	Memory    *Memory // nil, except in a server
 }
 
@@ -55,7 +57,7 @@ type Target struct {
 	Root     attest.Root
 	minEpoch uint64 // the lowest epoch to accept
 
-	epochSource   string // the file that minEpoch comes from, if any
+	epochSource   string // the setting and file that minEpoch comes from, if any
 	implicitWorld bool   // World defaulted to that of 'claviger dev'; no flag or variable names it
 }
 
@@ -88,7 +90,7 @@ func (f *Flags) Open() (*Target, error) {
 		return nil, err
 	}
 	if f.MinEpoch == 0 {
-		t.minEpoch, t.epochSource = folderEpoch(f.ClusterFile())
+		t.minEpoch, t.epochSource = recordedEpoch(f.ClusterFile(), t.File)
 	}
 	if len(f.endpoints) > 0 {
 		t.File.Endpoints = f.endpoints
@@ -134,8 +136,17 @@ func (f *Flags) Now() time.Time {
 }
 
 // Client returns a client of the target. It presents the evidence of the simulated enclave tee, or none if tee is nil.
+// Like a workload, it honours the file's min_node_policy. A View does not, so that operators can end a lockout.
 func (t *Target) Client(tee enclave.TEE) (*client.Client, error) {
-	config := client.Config{ClusterID: t.File.ClusterID, Endpoints: t.File.Endpoints, Root: t.Root, MinEpoch: t.minEpoch, Clock: t.Now}
+	config := client.Config{
+		ClusterID:          t.File.ClusterID,
+		Endpoints:          t.File.Endpoints,
+		Root:               t.Root,
+		MinEpoch:           t.minEpoch,
+		MinNodePolicy:      t.File.MinNodePolicy,
+		MinNodePolicyEpoch: t.File.MinNodePolicyEpoch,
+		Clock:              t.Now,
+	}
 	if tee != nil {
 		config.Attest = simworld.Attest(t.World, tee)
 	}
@@ -154,7 +165,11 @@ func (f *Flags) Call(ctx context.Context, t *Target, tee enclave.TEE, use func(c
 		return err
 	}
 	defer c.Close()
-	return Unreached(use(ctx, c))
+	err = Unreached(use(ctx, c))
+	if errors.Is(err, ratls.ErrEpoch) {
+		return t.explainEpoch(err)
+	}
+	return holder.ExplainMinimums(err)
 }
 
 // LeaderPatience is the timeout of a follow-up request, such as one to the leader after a follower has responded.

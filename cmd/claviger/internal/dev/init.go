@@ -9,11 +9,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
@@ -58,6 +60,9 @@ README and the EGo configuration. The folder must be new or empty.
 A policy determines which builds can read the app's data. On 'claviger dev', the command creates one, with an approver
 key next to the cluster file. For another cluster, create a policy first and pass it with --policy. On real hardware,
 the app does not start until main.go names a policy.
+
+The app's cluster file refuses nodes from before a minimum epoch and node policy. These come from the given file, or
+else from its folder, or else from the cluster if it answers.
 
 go.mod requires this command's version of Claviger, or refers to your checkout if the command was built from one.`,
 		Example: "  claviger init app notes\n  claviger init app notes --cluster prod/cluster.json",
@@ -136,7 +141,11 @@ func (a *newApp) writeFolder(ctx context.Context, s *cli.Streams, list []files.N
 	if a.tidied && a.source == "" { // 'go mod tidy' has written go.sum
 		names = append(names, "go.sum")
 	}
+	return a.printResult(s, names, t.printNextSteps)
+}
 
+// printResult prints the names of the written files, and then the next steps.
+func (a *newApp) printResult(s *cli.Streams, names []string, printNextSteps func(io.Writer)) error {
 	out := struct {
 		Dir   string   `json:"dir"`
 		Name  string   `json:"name"`
@@ -145,7 +154,7 @@ func (a *newApp) writeFolder(ctx context.Context, s *cli.Streams, list []files.N
 	}{Dir: a.dir, Name: a.name, Files: names, Bound: a.policy}
 	return s.Print(out, func(w io.Writer) {
 		fmt.Fprintf(w, "Wrote %s to %s.\n", strings.Join(out.Files, ", "), a.dir)
-		t.printNextSteps(w)
+		printNextSteps(w)
 	})
 }
 
@@ -308,7 +317,43 @@ func (a *newApp) prepareFiles(ctx context.Context, s *cli.Streams, pinned *clust
 	if err := a.setUpPolicy(ctx, s, pinned); err != nil {
 		return nil, err
 	}
+	if err := a.addMinimums(ctx, s, pinned); err != nil {
+		return nil, err
+	}
 	return a.templateFiles()
+}
+
+// addMinimums makes the app's cluster file refuse outdated nodes, as far as the minimums are known.
+func (a *newApp) addMinimums(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
+	file, err := cluster.FileForBuild(s, a.clusterFile, pinned, a.askForMinimums(ctx, pinned))
+	if err != nil {
+		return err
+	}
+	if reflect.DeepEqual(file, pinned) {
+		return nil // keep the file as it was saved
+	}
+	a.clusterJSON, err = file.Marshal()
+	return err
+}
+
+// askForMinimums returns the running cluster's file. It returns nil after any failure, because the command also works
+// offline.
+func (a *newApp) askForMinimums(ctx context.Context, pinned *clusterfile.File) (current *clusterfile.File) {
+	if !connect.Listens(pinned.Endpoints) {
+		return nil
+	}
+	flags := a.flags
+	flags.Cluster = a.clusterFile
+	flags.Timeout = connect.LeaderPatience
+	world := filepath.Join(filepath.Dir(a.clusterFile), simworld.WorldFile)
+	if !a.hardware && exists(world) {
+		flags.Sim = world
+	}
+	_ = flags.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		current, err = cluster.CurrentFile(ctx, flags.Streams, v)
+		return err
+	})
+	return current
 }
 
 // templateFiles returns the files of a new app, except those of moduleFiles.

@@ -22,16 +22,24 @@ func initSealCommand(s *cli.Streams) *cobra.Command {
 	var a newApp
 	cmd := &cobra.Command{
 		Use: "seal NAME", Short: "Create a Go program that seals a file",
-		Long: `Creates the folder NAME with a small program that seals a file, its test, the EGo configuration, and claviger.json, which
-pins the cluster and the policy. The folder must be new or empty, and the cluster must be running.
+		Long: `Creates the folder NAME with a small program that seals a file, its test, the EGo configuration, and a pin, which names
+the cluster and the policy. The cluster must be running. The pin of a simulated cluster is claviger.json, which git
+ignores. That of a real cluster is production.json, for builds with the tag ego or nosim.
 
 On 'claviger dev', the command also creates the policy dev/NAME, which allows the program. For another cluster, create a
 policy first and pass it with --policy. It need not allow a build yet: a refused build prints the command that allows it.
 
-For an existing module, 'claviger policy show POLICY --pin' prints the pin alone.`,
-		Example: "  claviger init seal orders\n  claviger init seal orders --cluster prod/cluster.json --policy acme/orders",
-		Args:    cobra.ExactArgs(1),
+In a clone or an existing module, the command writes only the pin, and never replaces that of a real cluster. Give the
+program's folder, such as '.', or run the command in the module with the name that the program passes to claviger.Open.
+To create a new program inside a module, write ./NAME.`,
+		Example: `  claviger init seal orders
+  claviger init seal .
+  claviger init seal orders --cluster prod/cluster.json --policy acme/orders`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if dir, name, exists := findProgram(args[0]); exists {
+				return sealTemplate{&a}.writeOnlyPin(cmd.Context(), s, dir, name)
+			}
 			return a.create(cmd.Context(), s, args[0], sealTemplate{&a})
 		},
 	}
@@ -53,13 +61,27 @@ func (t sealTemplate) prepareFiles(ctx context.Context, s *cli.Streams, pinned *
 	if err != nil {
 		return nil, err
 	}
+	if !t.app.hardware {
+		list = append(list, files.New{Name: productionPin}) // claviger.Open says how to fill the empty file
+	}
+	ignored := fmt.Sprintf("/%s\n/%[1]s.exe\n/%s\n/claviger-dev/\n/go.work*\n/private.pem\n", t.app.name, sealing.PinFile)
 	return append(list,
-		files.New{Name: sealing.PinFile, Content: string(pin)},
+		files.New{Name: t.pinFile(), Content: string(pin)},
 		// The program and EGo's mount need this folder, also in a clone.
 		files.New{Name: "data/" + files.Ignore, Content: "*\n!" + files.Ignore + "\n"},
-		files.New{Name: files.Ignore, Content: fmt.Sprintf("/%s\n/%[1]s.exe\n/go.work*\n/private.pem\n", t.app.name)},
+		files.New{Name: files.Ignore, Content: ignored},
 		gitAttributes,
 	), nil
+}
+
+// productionPin is the file that newseal/pin_production.go.txt embeds.
+const productionPin = "production.json"
+
+func (t sealTemplate) pinFile() string {
+	if t.app.hardware {
+		return productionPin
+	}
+	return sealing.PinFile
 }
 
 // pinPolicy returns the pin of the policy in --policy. Without that flag, it creates a policy on the cluster of 'claviger dev'.
@@ -75,7 +97,7 @@ func (t sealTemplate) pinPolicy(ctx context.Context, s *cli.Streams, pinned *clu
 		if err != nil {
 			return connect.Unreached(err)
 		}
-		pin, err := policy.PinOf(v, &p)
+		pin, err := policy.PinOf(ctx, s, v, &p)
 		if err != nil {
 			return err
 		}

@@ -32,6 +32,10 @@ in the cluster. The command needs Linux on x86-64 and claviger-guest, and uses s
 The image contains the cluster file and the ID of an existing policy. If you give the policy as POLICY:<id>, the cluster need not be
 reachable. Without --policy, the folder must have its own files/etc/claviger/guest.yaml.
 
+The guest refuses nodes from before a minimum epoch and node policy. These come from the cluster file, or else from its
+folder, or else from the cluster if the command asks it. To build the same image again later, pass the copy
+FOLDER/out/claviger.cluster.json as --cluster.
+
 image.conf must have a 'measure' line for your platform, which on TDX must supply RTMR0. The container images are those of compose.lock,
 which 'claviger guest check' writes. The same folder, Claviger release and Debian packages give the same image.` + folderHelp,
 		Example: "  claviger guest build --cluster cluster.json --policy acme/notes",
@@ -81,6 +85,9 @@ func (b *buildFlags) run(cmd *cobra.Command) error {
 		return err
 	}
 	if err := b.buildProductionImage(cmd.Context(), target); err != nil {
+		return err
+	}
+	if err := b.saveClusterFile(target); err != nil {
 		return err
 	}
 	r, err := b.measureImage(target, platforms)

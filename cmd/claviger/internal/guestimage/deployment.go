@@ -13,10 +13,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -35,6 +38,7 @@ type deployment struct {
 	storedSecrets []string          // known only with --key
 	commandFlags  string            // the end of each printed command
 	configuration map[string][]byte // files for the image, by their path in the guest
+	current       *clusterfile.File // has the cluster's current minimums; nil if the cluster was not asked
 }
 
 func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
@@ -51,7 +55,7 @@ func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
 		return nil, cli.Usagef("%s already names the cluster and the policy; leave out --cluster and --policy, or remove that file", ownConfig)
 	}
 
-	clusterFile, err := b.readClusterFile()
+	given, err := b.readClusterFile()
 	if err != nil {
 		return nil, err
 	}
@@ -60,6 +64,14 @@ func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
 	if err == nil && b.key == "" {
 		d.constraint = "POLICY:" + id.String()
 	} else if err := b.askCluster(cmd.Context(), d); err != nil {
+		return nil, err
+	}
+	file, err := cluster.FileForBuild(b.s, b.cluster.ClusterFile(), given, d.current)
+	if err != nil {
+		return nil, err
+	}
+	clusterFile, err := json.Marshal(file) // it is measured, so its form must not depend on how it was saved
+	if err != nil {
 		return nil, err
 	}
 	d.configuration = map[string][]byte{guestConfig: []byte("policy: " + d.constraint + "\n"), guestCluster: clusterFile}
@@ -78,11 +90,15 @@ func (b *buildFlags) readOwnConfig(file string) (*deployment, error) {
 	if match == nil {
 		return nil, cli.Usagef("%s has no line 'policy: POLICY:<id>'; add it, or remove the file and use --policy", file)
 	}
+	own, err := clusterfile.Read(filepath.Join(b.dir, filesDir, guestCluster))
+	if err == nil && !own.HasMinimums() { // the build's own check reports an unreadable file
+		b.s.Notice(cluster.NoMinimumsWarning)
+	}
 	return &deployment{constraint: string(match[1]), commandFlags: " --cluster CLUSTER --key KEY"}, nil
 }
 
-// readClusterFile returns the cluster file in a form that does not depend on how it was saved, because it is measured.
-func (b *buildFlags) readClusterFile() ([]byte, error) {
+// readClusterFile returns the selected cluster file, if a production image can use it.
+func (b *buildFlags) readClusterFile() (*clusterfile.File, error) {
 	file, err := b.cluster.PinnedOffline()
 	if err != nil {
 		return nil, err
@@ -95,10 +111,20 @@ func (b *buildFlags) readClusterFile() ([]byte, error) {
 		return nil, cli.Usagef("%s belongs to a simulated cluster, from which a production image takes no keys; name a real one with --cluster, or use 'claviger guest up'",
 			b.cluster.ClusterFile())
 	}
-	return json.Marshal(file)
+	return file, nil
 }
 
-// askCluster looks up the policy, and with --key also the names of its secrets.
+// saveClusterFile puts the image's cluster file beside the image. With it, others can build the same image after the
+// cluster's epoch or node policy has changed.
+func (b *buildFlags) saveClusterFile(d *deployment) error {
+	content, generated := d.configuration[guestCluster]
+	if !generated {
+		return nil
+	}
+	return files.ReplaceBelow(b.out, filepath.Join(b.out, imageClusterFile), content)
+}
+
+// askCluster looks up the policy and the minimums, and with --key also the names of its secrets.
 func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 	err := b.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		p, events, err := admin.Inspect(ctx, v, b.policy)
@@ -111,7 +137,8 @@ func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 		if needsCertificate && govern.InForce(events).Certificates == nil {
 			b.warn("the policy " + p.Name + " has no 'certificates', so services with x-claviger.tls get a certificate without a DNS name")
 		}
-		return nil
+		d.current, err = cluster.CurrentFile(ctx, b.s, v)
+		return err
 	})
 	if err != nil || b.key == "" {
 		return err

@@ -120,6 +120,9 @@ func (p *publisher) publish(cmd *cobra.Command) error {
 	if err := p.buildOrResume(ctx, programs, target); err != nil {
 		return err
 	}
+	if err := p.saveClusterFile(target); err != nil {
+		return err
+	}
 
 	// 3. The secrets come last, because the running guest reads them too. A refused image must not change them.
 	if err := p.allowImage(ctx, target, platforms); err != nil {

@@ -328,3 +328,31 @@ func TestPublishCountsSingleAndOptionalVariables(t *testing.T) {
 	s.runAndExpect(0, "secret put acme/notes/env.PASSWORD --file password.txt --key alice", "is stored")
 	s.runAndExpect(0, publishUpdate+" --env-file production.env", `(?s)PASSWORD in production.env has NO EFFECT.*Type yes`)
 }
+
+func TestImageHasMinimumsAndIsReproducible(t *testing.T) {
+	s := newPublishSite(t)
+	s.runAndExpect(0, publishFirst, isPublished)
+	const saved = "notes/out/" + imageClusterFile
+	published := clitest.Read(t, saved)
+	if !strings.Contains(published, `"min_epoch":1,"min_node_policy":1`) {
+		t.Fatalf("the image's cluster file is %s, want both minimums", published)
+	}
+
+	// A pin of another policy gives the same file, although the node policy has changed since.
+	otherPolicy := `{"policy": "POLICY:` + strings.Repeat("5e", 32) + `",`
+	clitest.Write(t, "pin.json", strings.Replace(published, "{", otherPolicy, 1))
+	s.runAndExpect(0, "cluster policy --renew --key operator", "accepted")
+	s.runAndExpect(0, "guest build notes --cluster pin.json --policy acme/notes", "but the cluster has epoch 1 and node policy 2")
+	if got := clitest.Read(t, saved); got != published {
+		t.Errorf("the second build has the cluster file %s, want %s", got, published)
+	}
+
+	offline := "guest build notes --policy POLICY:" + strings.Repeat("4e", 32)
+	s.runAndExpect(0, offline, "lacks min_epoch or min_node_policy")
+	status := s.runAndExpect(0, "cluster status --pin", `(?s).*`)
+	clitest.Write(t, "current.json", status)
+	s.runAndExpect(0, offline+" --cluster current.json", "policy allow")
+	if got := clitest.Read(t, saved); !strings.Contains(got, `"min_node_policy":2,"min_node_policy_epoch":1`) {
+		t.Errorf("the offline build has the cluster file %s, want the minimums of the given file", got)
+	}
+}

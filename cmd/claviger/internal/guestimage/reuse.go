@@ -18,6 +18,9 @@ const (
 	diskImage   = "claviger.raw"
 	kernelImage = "claviger.efi"
 	stampFile   = "claviger.inputs" // says from what the development image was built
+
+	// This is not cluster.json, so that a build into the cluster's folder cannot replace that folder's file.
+	imageClusterFile = "claviger.cluster.json"
 )
 
 // updateDevelopmentImage builds the development image, unless the existing one was built from the same inputs.

@@ -64,7 +64,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					return connect.Unreached(err)
 				}
 				if pin {
-					return printPin(s, v, &p)
+					return printPin(ctx, s, v, &p)
 				}
 				if constraint && !s.JSON {
 					_, err := fmt.Fprintf(s.Out, "POLICY:%s\n", p.ID)

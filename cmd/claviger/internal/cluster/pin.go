@@ -1,0 +1,122 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// CurrentFile returns a cluster file that refuses nodes from before the cluster's current epoch and node policy. It
+// names no policy.
+func CurrentFile(ctx context.Context, s *cli.Streams, v *connect.View) (*clusterfile.File, error) {
+	status := v.FromLeader(ctx) // a follower may not have applied the last change yet
+	nodePolicy, err := status.Policy(v.Manifest)
+	if err != nil {
+		return nil, err
+	}
+	given := v.Target.File
+	current := *given
+	current.Policy = ""
+	current.Require(status.Epoch, nodePolicy)
+	if nodePolicyOf(given).Newer(nodePolicy) {
+		s.Notice("warning: the nodes show a node policy from before the cluster file's min_node_policy. " +
+			"Unless the cluster was restored from an older snapshot, they may run a revoked build")
+	}
+	return &current, nil
+}
+
+// PrintFile prints a cluster file or a pin. That is JSON, with or without --json.
+func PrintFile(s *cli.Streams, file *clusterfile.File) error {
+	content, err := file.Marshal()
+	if err != nil {
+		return err
+	}
+	_, err = s.Out.Write(content)
+	return err
+}
+
+func printCurrentFile(ctx context.Context, cluster *connect.Flags) error {
+	return cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		file, err := CurrentFile(ctx, cluster.Streams, v)
+		if err != nil {
+			return err
+		}
+		return PrintFile(cluster.Streams, file)
+	})
+}
+
+// NoMinimumsWarning is for a build whose cluster file lacks a minimum.
+const NoMinimumsWarning = "warning: the cluster file lacks min_epoch or min_node_policy, so this build also trusts " +
+	"nodes that a restore has replaced, or whose build was removed. 'claviger cluster status --pin' prints a file with both"
+
+// FileForBuild returns what a build embeds in place of the given cluster file, which was read from the path name. The
+// result names no policy, because the build's configuration does. current is the result of CurrentFile, or nil if the
+// cluster was not asked.
+//
+// The minimums come from the given file, or else from its folder, or else from the cluster. Files go first because the
+// result is measured: whoever has the same files must get the same build, also offline and after later changes.
+func FileForBuild(s *cli.Streams, name string, given, current *clusterfile.File) (*clusterfile.File, error) {
+	file := *given
+	file.Policy = ""
+	if !file.HasMinimums() {
+		if err := addFolderMinimums(&file, name); err != nil {
+			return nil, err
+		}
+	}
+	if !file.HasMinimums() && current != nil {
+		addMinimums(&file, current.MinEpoch, nodePolicyOf(current))
+	}
+
+	switch {
+	case !file.HasMinimums():
+		s.Notice(NoMinimumsWarning)
+	case current != nil && describeMinimums(&file) != describeMinimums(current):
+		s.Notice(fmt.Sprintf("warning: this build requires %s, as %s or its folder says, but the cluster has %s. "+
+			"'claviger cluster status --pin' prints a current file", describeMinimums(&file), name, describeMinimums(current)))
+	}
+	return &file, nil
+}
+
+// addFolderMinimums adds what the cluster's folder records, if the path name is that of a folder's cluster file.
+func addFolderMinimums(file *clusterfile.File, name string) error {
+	if filepath.Base(name) != manageapi.ClusterFile {
+		return nil // the folder around a renamed cluster file may belong to another cluster
+	}
+	policyFile := filepath.Join(filepath.Dir(name), clusterspec.PolicyFile)
+	nodePolicy, seenEpoch, err := clusterspec.ReadPolicy(policyFile, file.Manifest)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	setEpoch, _ := connect.FolderEpoch(name)
+	addMinimums(file, max(seenEpoch, setEpoch), nodePolicy)
+	return nil
+}
+
+// addMinimums lowers no minimum that the file has already.
+func addMinimums(file *clusterfile.File, epoch uint64, nodePolicy api.NodePolicy) {
+	if file.MinNodePolicy > 0 {
+		nodePolicy = nodePolicyOf(file)
+	}
+	file.Require(max(file.MinEpoch, epoch), nodePolicy)
+}
+
+func nodePolicyOf(file *clusterfile.File) api.NodePolicy {
+	return api.NodePolicy{Epoch: file.MinNodePolicyEpoch, Version: file.MinNodePolicy}
+}
+
+func describeMinimums(file *clusterfile.File) string {
+	text := fmt.Sprintf("epoch %d and node policy %d", file.MinEpoch, file.MinNodePolicy)
+	if file.MinNodePolicyEpoch > 0 {
+		text += fmt.Sprintf(" of epoch %d", file.MinNodePolicyEpoch)
+	}
+	return text
+}
