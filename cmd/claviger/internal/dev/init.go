@@ -153,7 +153,11 @@ func (a *newApp) printResult(s *cli.Streams, names []string, printNextSteps func
 		Bound string   `json:"policy,omitempty"`
 	}{Dir: a.dir, Name: a.name, Files: names, Bound: a.policy}
 	return s.Print(out, func(w io.Writer) {
-		fmt.Fprintf(w, "Wrote %s to %s.\n", strings.Join(out.Files, ", "), a.dir)
+		where := a.dir
+		if where == "." {
+			where = "this folder"
+		}
+		fmt.Fprintf(w, "Wrote %s to %s.\n", strings.Join(out.Files, ", "), where)
 		printNextSteps(w)
 	})
 }
