@@ -18,7 +18,8 @@ type Keys sealing.Keys
 // Open detects the TEE that the program runs in, attests the program to the pinned cluster, and checks that the policy allows this
 // build. If it does not, the error matches [ErrDenied], and has the command with which the policy's approvers can allow the build.
 //
-// The pin must contain exactly one file, which is the output of 'claviger policy show --pin'.
+// The pin must contain exactly one file, which is the output of 'claviger policy show --pin'. Files whose names end in
+// .placeholder do not count, so that a clone can compile before it has a pin.
 //
 // The name has 1 to 64 characters from a-z, 0-9, - and _. All keys are derived from it, so it must not change while there is data,
 // and must not come from the host. It separates keys, but not privileges: every build that the policy allows can use every name.

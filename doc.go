@@ -26,7 +26,8 @@
 //
 // # The pin
 //
-// The pin is a small public file that names the cluster, the policy, and the cluster's lowest trusted epoch. This command prints it:
+// The pin is a small public file that names the cluster, the policy, and the oldest epoch and node policy to trust. This command
+// prints it:
 //
 //	claviger policy show acme/orders --pin >claviger.json
 //
@@ -34,7 +35,8 @@
 // compiler can fill, and the pin is measured with the program. In a VM, the program must be part of the measured image.
 //
 // A pin of a simulated cluster protects nothing. Build for production with the tag ego (for EGo) or nosim (for a VM). Both leave the
-// simulator out, and make Open refuse such a pin.
+// simulator out, and make Open refuse such a pin. A generated program has one pin for each case, and in a clone 'claviger init seal .'
+// writes that for development. A unit test needs no pin, because apptest.Keys starts a simulated cluster for it.
 //
 // # Rotations, outages and revocations
 //

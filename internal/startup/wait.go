@@ -111,8 +111,8 @@ func (p *Program) explainLastingError(err error, endpoints string, cluster api.I
 			endpoints, err)
 	case errors.Is(err, ratls.ErrEpoch):
 		return fmt.Errorf(
-			"the nodes at %s belong to an epoch before %s, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w",
-			endpoints, p.MinEpochSource, err)
+			"the nodes at %s belong to an epoch before %s, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch. %s: %w",
+			endpoints, p.MinEpochSource, holder.LowerEpochAdvice, err)
 	case errors.Is(err, client.ErrNodePolicy):
 		return holder.ExplainMinimums(err)
 	case errors.Is(err, ratls.ErrClusterID), errors.Is(err, client.ErrConfig):

@@ -169,8 +169,8 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 	}
 	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
 		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.SameCluster())
-	fmt.Fprintf(w, "Programs refuse the nodes if their cluster file requires a node policy that was lost. So when the operators\n"+
-		"have repeated their lost statements, they sign the node policy again:\n\n"+
+	fmt.Fprintf(w, "Only if the node policy had changed since the restored state: programs that were built since may refuse the\n"+
+		"nodes until the operators have repeated their lost statements, and have signed the node policy again:\n\n"+
 		"  claviger cluster policy --renew --key OPERATOR_KEY --out renew.json%s\n\n", r.SameCluster())
 	fmt.Fprintf(w, "After that, approvers repair all their policies, with their SSH keys:\n\n  claviger repair --all --key YOUR_KEY --out repair.json%s\n\n",
 		r.SameCluster())
