@@ -118,6 +118,17 @@ func (in *intent) isRepeatedEnable(r *record) bool {
 	return true // it is unknown which versions were disabled, and keeping a version disabled can be undone
 }
 
+// base returns the document that the signers of r have changed. Unlike r.before, it may come from an uncertain
+// statement, so it confers no authority.
+func (r *record) base() *govern.Document {
+	for earlier := r.parent; earlier != nil; earlier = earlier.parent {
+		if earlier.Document != nil {
+			return earlier.Document
+		}
+	}
+	return r.before
+}
+
 // applyChange updates the intended document for the change r.
 func (in *intent) applyChange(r *record) {
 	switch {
@@ -131,9 +142,9 @@ func (in *intent) applyChange(r *record) {
 		}
 	case in.repeatsOutdatedDocument(r):
 		// Take over only the revocations of r, so that r does not hide those that were signed after the change that it repeats.
-		in.document = access.Without(in.document, access.Of(r.before).Beyond(access.Of(r.Document)))
+		in.document = access.Without(in.document, access.Of(r.base()).Beyond(access.Of(r.Document)))
 	default:
-		in.document = mergeChange(in.document, r.before, r.Document)
+		in.document = mergeChange(in.document, r.base(), r.Document)
 	}
 
 	if in.overtakesLostChange(r) {
@@ -148,7 +159,7 @@ func (in *intent) applyChange(r *record) {
 
 // repeatsOutdatedDocument reports whether the change r restores a lost document, and does not build on the intended one.
 func (in *intent) repeatsOutdatedDocument(r *record) bool {
-	if access.SameDocument(in.document, r.before) {
+	if access.SameDocument(in.document, r.base()) {
 		return false
 	}
 	return slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return access.SameDocument(d, r.Document) })
@@ -163,7 +174,7 @@ func (in *intent) overtakesLostChange(r *record) bool {
 	if !r.isLost() {
 		return true
 	}
-	return r.Epoch > in.lostChange.Epoch && !access.SameDocument(r.before, in.lastChange.Document)
+	return r.Epoch > in.lostChange.Epoch && !access.SameDocument(r.base(), in.lastChange.Document)
 }
 
 // documentForHandovers returns the intended document, widened for the handovers that were lost before the given epoch. It also
