@@ -86,7 +86,8 @@ func (k *Keys) Outdated(ctx context.Context, blob []byte) (bool, error) {
 
 // Ready returns nil, or an error that says why the program cannot seal: [ErrUnavailable], [ErrDenied], [ErrUnconfirmed] or [ErrClosed].
 // Only ErrDenied and ErrClosed also stop unsealing at once. Ready does not wait: it reports the cluster's last answer, for which the
-// package asks every five seconds. Use it in a readiness probe or a gauge.
+// package asks every five seconds. Use it in a readiness probe or a gauge. It does not notice a used-up quota, or a policy whose
+// 'keys' lack the name.
 func (k *Keys) Ready() error {
 	return (*sealing.Keys)(k).Ready()
 }

@@ -31,6 +31,8 @@ type Client struct {
 	memberPoller memberPoller
 	backoff      refusalBackoff
 
+	minNodePolicies []api.NodePolicy // of Config and of the cluster file; neither may weaken the other
+
 	mu               sync.Mutex // guards the fields below
 	epoch            uint64     // the highest epoch seen; see Epoch
 	timeFloor        time.Time  // the latest signed time seen; see flooredNow
@@ -69,6 +71,7 @@ func New(cfg Config) (*Client, error) {
 		revision:      api.KnownRevision(),
 		nodeRevisions: map[string]uint64{},
 	}
+	c.minNodePolicies = []api.NodePolicy{{Epoch: cfg.MinNodePolicyEpoch, Version: cfg.MinNodePolicy}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if cfg.Attest != nil {
 		c.boot = &ratls.Boot{Attest: cfg.Attest, Clock: c.cfg.Clock}

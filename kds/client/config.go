@@ -110,16 +110,16 @@ func (c *Config) check() error {
 	return nil
 }
 
-// checkNodePolicy refuses a node policy from before MinNodePolicy.
-func (c *Config) checkNodePolicy(p api.NodePolicy) error {
-	if c.MinNodePolicyEpoch == 0 || p.Epoch == c.MinNodePolicyEpoch {
-		if p.Version < c.MinNodePolicy {
+// checkMinimum refuses a node policy from before a minimum, of which only the version and the epoch count.
+func checkMinimum(p, minimum api.NodePolicy) error {
+	if minimum.Epoch == 0 || p.Epoch == minimum.Epoch {
+		if p.Version < minimum.Version {
 			return fmt.Errorf("%w: %w: the node knows the node policy up to version %d, %d was seen",
-				api.ErrMembership, ErrNodePolicy, p.Version, c.MinNodePolicy)
+				api.ErrMembership, ErrNodePolicy, p.Version, minimum.Version)
 		}
-	} else if p.Epoch < c.MinNodePolicyEpoch {
+	} else if p.Epoch < minimum.Epoch {
 		return fmt.Errorf("%w: %w: the node knows the node policy up to version %d, but version %d of the later epoch %d was seen",
-			api.ErrMembership, ErrNodePolicy, p.Version, c.MinNodePolicy, c.MinNodePolicyEpoch)
+			api.ErrMembership, ErrNodePolicy, p.Version, minimum.Version, minimum.Epoch)
 	}
 	return nil
 }

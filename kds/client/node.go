@@ -189,10 +189,19 @@ func (c *Client) newestNodePolicy(m *api.Manifest, s *api.NodeStatement) (api.No
 	if c.nodePolicy.Newer(newest) {
 		newest = c.nodePolicy
 	}
-	if err := c.cfg.checkNodePolicy(newest); err != nil {
+	if err := c.checkMinimums(newest); err != nil {
 		return api.NodePolicy{}, err
 	}
 	return newest, nil
+}
+
+func (c *Client) checkMinimums(p api.NodePolicy) error {
+	for _, minimum := range c.minNodePolicies {
+		if err := checkMinimum(p, minimum); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // NodePolicy returns the version of the newest node policy that a node has proved to this client, or 0. Put it into the next build

@@ -10,7 +10,7 @@ import (
 
 // Open is like New, but reads the cluster's id and addresses from a cluster file. The first node of a cluster and 'claviger dev'
 // write such a file. If cfg has a ClusterID, a file of another cluster is refused. If the file has a minimum epoch or
-// node policy, the higher of that and the one in cfg applies.
+// node policy, nodes must meet both that and the one in cfg.
 //
 // If cfg.Root is not set, Open uses Intel's root. A simulated cluster is accepted only if cfg.Root is the root of trust of that
 // simulation; see sim.OpenWorld.
@@ -33,13 +33,13 @@ func Open(file string, cfg Config) (*Client, error) {
 	}
 	cfg.ClusterID = f.ClusterID
 	cfg.MinEpoch = max(cfg.MinEpoch, f.MinEpoch)
-	inFile := api.NodePolicy{Epoch: f.MinNodePolicyEpoch, Version: f.MinNodePolicy}
-	if cfg.checkNodePolicy(inFile) == nil { // the file's minimum is at least as high
-		cfg.MinNodePolicy = inFile.Version
-		cfg.MinNodePolicyEpoch = inFile.Epoch
-	}
 	if len(cfg.Endpoints) == 0 {
 		cfg.Endpoints = f.Endpoints
 	}
-	return New(cfg)
+	c, err := New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	c.minNodePolicies = append(c.minNodePolicies, api.NodePolicy{Epoch: f.MinNodePolicyEpoch, Version: f.MinNodePolicy})
+	return c, nil
 }

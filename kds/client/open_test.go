@@ -56,3 +56,43 @@ func TestOpen(t *testing.T) {
 		client.Close()
 	}
 }
+
+// The host may supply the cluster file, so its minimum must never replace that of the program.
+func TestMinimumNodePolicies(t *testing.T) {
+	t.Parallel()
+	policyOf := func(version, epoch uint64) api.NodePolicy { return api.NodePolicy{Version: version, Epoch: epoch} }
+	var none api.NodePolicy
+	cluster := newCluster(t, 1, world().Root(), nodeImage.Constraint())
+	for name, c := range map[string]struct {
+		inConfig, inFile, shown api.NodePolicy
+		accepted                bool
+	}{
+		"the required version":                       {none, policyOf(3, 1), policyOf(3, 1), true},
+		"an earlier version":                         {none, policyOf(3, 1), policyOf(2, 1), false},
+		"the manifest's version":                     {none, policyOf(3, 1), policyOf(1, 0), false},
+		"a lower version, signed after a restore":    {none, policyOf(5, 1), policyOf(3, 2), true},
+		"a higher version of the abandoned epoch":    {none, policyOf(3, 2), policyOf(5, 1), false},
+		"a minimum without an epoch":                 {policyOf(5, 0), none, policyOf(3, 2), false},
+		"a file that adds an epoch to the program's": {policyOf(3, 0), policyOf(3, 1), policyOf(2, 2), false},
+		"a file with a lower minimum":                {policyOf(3, 1), policyOf(1, 0), policyOf(2, 1), false},
+	} {
+		file := clusterfile.File{ClusterID: cluster.id, Manifest: cluster.manifest, IdentityKey: cluster.identity.Public(), Endpoints: []string{"a:1"}}
+		file.Require(2, c.inFile)
+		path := filepath.Join(t.TempDir(), "cluster.json")
+		if err := file.Create(path); err != nil {
+			t.Fatal(err)
+		}
+		client, err := Open(path, Config{Root: world().Root(), MinNodePolicy: c.inConfig.Version, MinNodePolicyEpoch: c.inConfig.Epoch})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = client.checkMinimums(c.shown)
+		if (err == nil) != c.accepted || (err != nil && !errors.Is(err, ErrNodePolicy)) {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.accepted)
+		}
+		if got := client.Epoch(); got != 2 {
+			t.Errorf("%s: the lowest epoch is %d, want the file's 2", name, got)
+		}
+		client.Close()
+	}
+}

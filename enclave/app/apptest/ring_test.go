@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -14,10 +15,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 const fixedRingSeeds = 12
@@ -49,7 +53,7 @@ func TestRingKeepsItsPromises(t *testing.T) {
 	for _, check := range slices.Sorted(maps.Keys(checked)) {
 		t.Logf("%d of %d sequences checked %s", checked[check], *ringSeedCount, check)
 	}
-	for _, check := range []string{checkedOutage, checkedRevocation, checkedFlood, checkedState} {
+	for _, check := range []string{checkedOutage, checkedRevocation, checkedDisabled, checkedRepair, checkedFlood, checkedState} {
 		if checked[check] == 0 && *ringSeedCount >= fixedRingSeeds {
 			t.Errorf("no sequence checked %s", check)
 		}
@@ -381,5 +385,44 @@ func TestKeyInUseOutlastsAShortOutage(t *testing.T) {
 		if !s.checked[checkedOutage] {
 			t.Error("no call fell into the outage")
 		}
+	})
+}
+
+func TestKeysEndAnHourIntoAnOutage(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		s.site.LoseCluster()
+		s.beginOutage()
+		for _, wait := range []time.Duration{survivedOutage, offlineLimit - survivedOutage + settlingTime} {
+			s.wait(wait)
+			s.unsealAny()
+		}
+		if !s.checked[checkedOutage] || !s.checked[checkedOffline] {
+			t.Errorf("the calls have checked only %v", s.checked)
+		}
+	})
+}
+
+// No poll reveals a change of the policy's key names. Failed calls must not delay its correction.
+func TestRenewalFollowsTheKeyNamesOfThePolicy(t *testing.T) {
+	testtier.Long(t)
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		document := mustGet(s.policy.documentFor([]app.Config{s.build}))(t)
+		document.Keys = []govern.KeyRule{{Name: "orders/key/db"}}
+		mustSucceed(t, s.policy.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
+			st.Kind = govern.Change
+			st.Document = document
+		}))
+		time.Sleep(32 * time.Minute)
+		for range 20 {
+			_, err := s.program.Unseal(t.Context(), s.blobs[0], nil)
+			if !errors.Is(err, claviger.ErrDenied) || strings.Contains(err.Error(), "policy allow") {
+				t.Fatalf("Unseal after the renewal: got %v, want ErrDenied without the advice to allow the build", err)
+			}
+		}
+		s.policy.Allow(s.build) // with all key names
+		time.Sleep(5 * time.Second)
+		mustGet(s.program.Unseal(t.Context(), s.blobs[0], nil))(t)
 	})
 }

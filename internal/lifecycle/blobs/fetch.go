@@ -39,7 +39,7 @@ func (f *fetcher) fetchForSealing(ctx context.Context, called time.Time) error {
 		return f.CheckRefusal(ctx, err)
 	}
 	const forSealing = true
-	_, err = f.store(f.idOf(f.cfg.Keys.Constraint(), reply.Version), key, &reply, forSealing)
+	_, err = f.store(s, f.idOf(f.cfg.Keys.Constraint(), reply.Version), key, &reply, forSealing)
 	return err
 }
 
@@ -63,6 +63,7 @@ func (f *fetcher) fetchForBlob(ctx context.Context, id keyID, v api.Version, cal
 		if err := f.screen.check(ctx, s, id, called); err != nil {
 			return nil, err
 		}
+		v = f.screen.versionOf(id)
 	}
 	e, err := f.fetchExact(ctx, s, id, v)
 	if err != nil {
@@ -82,10 +83,10 @@ func (f *fetcher) fetchExact(ctx context.Context, s *state, id keyID, v api.Vers
 	if id.inherited == "" {
 		f.protectVersion(ctx, s, v.Counter)
 	}
-	return f.requestAndStore(ctx, id, v)
+	return f.requestAndStore(ctx, s, id, v)
 }
 
-func (f *fetcher) requestAndStore(ctx context.Context, id keyID, v api.Version) (*entry, error) {
+func (f *fetcher) requestAndStore(ctx context.Context, s *state, id keyID, v api.Version) (*entry, error) {
 	var source seal.Keys = f.cfg.Cluster
 	if id.inherited != "" {
 		source = f.cfg.Inheritance
@@ -95,7 +96,7 @@ func (f *fetcher) requestAndStore(ctx context.Context, id keyID, v api.Version) 
 		return nil, f.CheckRefusal(ctx, err)
 	}
 	const forSealing = false
-	return f.store(id, key, &reply, forSealing)
+	return f.store(s, id, key, &reply, forSealing)
 }
 
 func (f *fetcher) requestFor(id keyID, v api.Version) api.KeyRequest {
@@ -115,15 +116,15 @@ func (h heldKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.
 	return h.source.Key(ctx, req)
 }
 
-// store adds a released key to the state, and destroys the original.
-func (f *fetcher) store(id keyID, released secret.Key, reply *api.KeyReply, forSealing bool) (*entry, error) {
+// store adds a released key to the state, and destroys the original. before is the state in which the key was requested.
+func (f *fetcher) store(before *state, id keyID, released secret.Key, reply *api.KeyReply, forSealing bool) (*entry, error) {
 	defer released.Destroy()
 	key, err := blobkey.New(released, reply)
 	if err != nil {
 		return nil, err
 	}
 	f.lastFailure.Store(nil)
-	e := &entry{key: key, epoch: f.cfg.Keys.Epoch(), fetchedAt: time.Now()}
+	e := &entry{key: key, epoch: before.epoch, oldestEnabled: before.oldestEnabled(), fetchedAt: time.Now()}
 	_, after := f.update(func(s *state) {
 		if s.verdict != nil { // the host has delayed the key until after the revocation
 			return
@@ -204,20 +205,22 @@ func (r *Ring) renewKeys() {
 
 // renew drops a key only if the cluster refuses it. After any other failure, the key stays and remains due.
 func (f *fetcher) renew(ctx context.Context, id keyID, old *entry) {
-	if f.state.Load().keys[id] != old {
+	s := f.state.Load()
+	if s.keys[id] != old {
 		return
 	}
-	_, err := f.requestAndStore(ctx, id, old.key.Version)
-	if isRefusalOfKey(err) {
+	_, err := f.requestAndStore(ctx, s, id, old.key.Version)
+	if refusesVersion(err) || refusal.KindOf(err).IsVerdict() {
 		f.cfg.Log.Warn("claviger: the cluster no longer releases a key that was in use", "version", id.version.Counter, "reason", err)
 		f.update(func(s *state) { s.dropKeys(func(other keyID) bool { return other == id }) })
 	}
 }
 
-func isRefusalOfKey(err error) bool {
+// refusesVersion reports whether err concerns the requested version, and not the build, the key's name or the cluster.
+func refusesVersion(err error) bool {
 	refusals := []error{
 		&api.Problem{Code: api.CodeNotFound}, workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion,
 		blobkey.ErrOtherConstraint,
 	}
-	return refusal.KindOf(err).IsVerdict() || slices.ContainsFunc(refusals, func(target error) bool { return errors.Is(err, target) })
+	return slices.ContainsFunc(refusals, func(target error) bool { return errors.Is(err, target) })
 }

@@ -21,19 +21,19 @@ type screen struct {
 	refusals map[keyID]remembered[error]
 }
 
-// remembered is something that the cluster has said. It holds for allowancePeriod, or until the policy changes.
+// remembered is something that the cluster has said. It holds for some time, or until the policy's versions change.
 type remembered[T any] struct {
 	value  T
-	at     time.Time
+	until  time.Time
 	policy policyState
 }
 
-func remember[T any](value T, s *state) remembered[T] {
-	return remembered[T]{value: value, at: time.Now(), policy: s.policyState}
+func remember[T any](value T, s *state, d time.Duration) remembered[T] {
+	return remembered[T]{value: value, until: time.Now().Add(d), policy: s.policyState}
 }
 
 func (m remembered[T]) holds(s *state) bool {
-	return m.policy == s.policyState && time.Since(m.at) < allowancePeriod
+	return m.policy == s.policyState && time.Now().Before(m.until)
 }
 
 // check returns nil if the cluster should be asked for the key.
@@ -109,7 +109,7 @@ func (c *screen) checkRoot(ctx context.Context, s *state, v api.Version) error {
 		if err != nil {
 			return err
 		}
-		c.roots = remember(cluster.GenerationIDs, s)
+		c.roots = remember(cluster.GenerationIDs, s, allowancePeriod)
 	}
 	if !slices.Contains(c.roots.value, v.GenerationID) {
 		return noSuchVersion("the cluster has no root with id %s%s", v.GenerationID, c.repairAdvice(s))
@@ -120,9 +120,22 @@ func (c *screen) checkRoot(ctx context.Context, s *state, v api.Version) error {
 // noteFailure records a failed request for a key. Only screened ids are remembered, because their number is bounded.
 func (c *screen) noteFailure(s *state, id keyID, err error, wasScreened bool) {
 	c.failures.take()
-	if wasScreened {
-		c.refusals[id] = remember(err, s)
+	switch {
+	case wasScreened && refusesVersion(err):
+		c.refusals[id] = remember(err, s, allowancePeriod)
+	case wasScreened: // no answer shows when such a cause ends
+		c.refusals[id] = remember(err, s, pollInterval)
 	}
+}
+
+// versionOf returns the version to request for an id that has passed check. It does not depend on the header's generation, which
+// older nodes would refuse, and that refusal would then be remembered for the valid blobs too.
+func (c *screen) versionOf(id keyID) api.Version {
+	v := id.version
+	if v.Generation == 0 {
+		v.Generation = uint64(slices.Index(c.roots.value, v.GenerationID) + 1)
+	}
+	return v
 }
 
 // noSuchVersion returns the same kind of error as the cluster does.

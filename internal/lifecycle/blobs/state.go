@@ -58,10 +58,11 @@ func (r *Ring) idOf(constraint string, v api.Version) keyID {
 
 // entry is a key in the Ring.
 type entry struct {
-	key       *blobkey.Key
-	epoch     uint64 // in which it was released
-	fetchedAt time.Time
-	used      atomic.Bool // since it was fetched
+	key           *blobkey.Key
+	epoch         uint64 // in which it was released
+	oldestEnabled uint64 // the policy's, when the key was requested
+	fetchedAt     time.Time
+	used          atomic.Bool // since it was fetched
 }
 
 func (e *entry) use() *blobkey.Key {
@@ -126,10 +127,9 @@ func (s *state) apply(a answer) {
 	if s.sealing != nil && (a.epoch != s.epoch || a.live.Counter != s.sealing.key.Version.Counter) {
 		s.sealing = nil
 	}
-	hasEndedVersions := a.oldestEnabled() > s.oldestEnabled()
 	s.dropKeys(func(id keyID) bool {
 		if id.inherited != "" { // it ends with a version of the policy that the header does not name
-			return hasEndedVersions
+			return s.keys[id].oldestEnabled != a.oldestEnabled()
 		}
 		return id.version.Counter < a.oldestEnabled() || id.version.Counter > a.live.Counter
 	})
