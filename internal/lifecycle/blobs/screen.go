@@ -73,7 +73,9 @@ func (c *screen) checkInheritance(ctx context.Context, id keyID, called time.Tim
 
 // checkCounter also returns the state that it has used.
 func (c *screen) checkCounter(ctx context.Context, s *state, counter uint64, called time.Time) (_ *state, err error) {
-	if counter == s.live.Counter+1 && !s.askedAt.After(called) {
+	const maxUnseenRotations = 16 // far more than approvers can sign in a second
+	isJustAhead := counter > s.live.Counter && counter-s.live.Counter <= maxUnseenRotations
+	if isJustAhead && !s.askedAt.After(called) {
 		// Another replica may have sealed the blob just after a rotation. So wait until the next question is allowed.
 		if pause.For(ctx, VersionLease-time.Since(s.askedAt)) != nil {
 			return nil, context.Cause(ctx)
