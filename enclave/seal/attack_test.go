@@ -120,14 +120,14 @@ func TestNoBlobs(t *testing.T) {
 	before := c.countRequests()
 	// Each key is a text that the error must contain.
 	for want, raw := range map[string][]byte{
-		"it is empty":       nil,
+		"it is empty":                  nil,
 		"does not begin with CLVSEAL1": []byte("hello world"),
-		"ecrypto.Unseal":    append([]byte{0, 2, 0, 0, 4, 0}, make([]byte, 600)...),
-		"a later release":   []byte("CLVSEAL2 and so on"),
-		"within its header": []byte(Magic),
-		"of 65535 bytes":    huge,
-		"identify its key":  zero,
-		"constraint is":     loose,
+		"ecrypto.Unseal":               append([]byte{0, 2, 0, 0, 4, 0}, make([]byte, 600)...),
+		"a later release":              []byte("CLVSEAL2 and so on"),
+		"within its header":            []byte(Magic),
+		"of 65535 bytes":               huge,
+		"identify its key":             zero,
+		"constraint is":                loose,
 	} {
 		if _, err := s.Unseal(t.Context(), raw, aad); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), want) {
 			t.Errorf("want ErrFormat with %q, got %v", want, err)
