@@ -119,10 +119,10 @@ func (in *intent) isRepeatedEnable(r *record) bool {
 }
 
 // base returns the document that the signers of r have changed. Unlike r.before, it may come from an uncertain
-// statement, so it confers no authority.
+// statement, so it confers no authority. What an ignored statement has changed counts as a part of r.
 func (r *record) base() *govern.Document {
 	for earlier := r.parent; earlier != nil; earlier = earlier.parent {
-		if earlier.Document != nil {
+		if earlier.Document != nil && earlier.selected {
 			return earlier.Document
 		}
 	}

@@ -104,3 +104,23 @@ func TestRepeatedEnableKeepsTheLostDisable(t *testing.T) {
 		t.Error("want a later enable to keep the lost disable exactly if it repeats a lost enable")
 	}
 }
+
+// An approver whom only an uncertain change has added revokes b. Nobody is asked about that statement, but the next one
+// builds on it.
+func TestRepeatedChangeKeepsTheRevocationOfAnIgnoredParent(t *testing.T) {
+	first, ignored, last := changeRecord(1, "ab", "abc"), changeRecord(1, "ab", "ac"), changeRecord(1, "ab", "acd")
+	for i, r := range []*record{first, ignored, last} {
+		r.id = api.ID{byte(i + 1)}
+		r.certain = false
+		r.selected = r != ignored
+	}
+	ignored.parent = first
+	last.parent = ignored
+	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 2}}
+	h.inForce = documentAllowing("ab")
+	h.records = []*record{first, last}
+	got := h.Plan(Options{Repeat: map[api.ID]bool{first.id: true, last.id: true}}).Document
+	if want := documentAllowing("acd"); !access.SameDocument(got, want) {
+		t.Errorf("the repair allows %v, want %v", got.Allow, want.Allow)
+	}
+}
