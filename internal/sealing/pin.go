@@ -14,7 +14,7 @@ import (
 const PinFile = "claviger.json"
 
 const (
-	pinCommand = "write it with: claviger policy show TEAM/NAME --pin >"
+	pinCommand = "write it with: claviger policy show TEAM/NAME --cluster CLUSTER --pin >"
 	pinAdvice  = pinCommand + PinFile
 )
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -23,14 +24,26 @@ func CurrentFile(ctx context.Context, s *cli.Streams, v *connect.View) (*cluster
 	if err != nil {
 		return nil, err
 	}
-	given := v.Target.File
-	current := *given
+	if !slices.ContainsFunc(status.Members, func(m api.Member) bool { return m.Leader }) {
+		return nil, errors.New("no node that answers knows a leader, so its epoch and node policy may be outdated. " +
+			"Try again when the cluster has its quorum")
+	}
+	recorded := *v.Target.File
+	if err := addFolderMinimums(&recorded, v.Target.FileName); err != nil {
+		return nil, err
+	}
+	if nodePolicyOf(&recorded).Newer(nodePolicy) {
+		const behind = "the nodes show an earlier node policy than the cluster file or its folder records"
+		if status.Epoch <= recorded.MinEpoch {
+			return nil, fmt.Errorf("%s, so they may run a revoked build. If the cluster was restored from an older "+
+				"snapshot, first sign the node policy again with 'claviger cluster policy --renew'", behind)
+		}
+		s.Notice("warning: " + behind + ". Unless a restore has lost that change, they may run a revoked build")
+	}
+
+	current := *v.Target.File
 	current.Policy = ""
 	current.Require(status.Epoch, nodePolicy)
-	if nodePolicyOf(given).Newer(nodePolicy) {
-		s.Notice("warning: the nodes show a node policy from before the cluster file's min_node_policy. " +
-			"Unless the cluster was restored from an older snapshot, they may run a revoked build")
-	}
 	return &current, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -79,34 +80,52 @@ Run 'claviger repair' first, so that you do not sign for a build whose removal w
 // buildRenewal returns the statement that repeats the current node policy. Every program accepts a node policy of the
 // new epoch, so it refuses if a restore has brought back a build that a signer has removed.
 func (f *policyFlags) buildRenewal(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-	mandate, err := c.Mandate(m)
-	if err != nil {
+	returned, err := f.findReturnedBuilds(c, m)
+	if err != nil && !f.ignoreJournal {
 		return nil, nil, err
 	}
-	if !f.ignoreJournal {
-		if err := f.checkLostRemovals(c, m, &mandate); err != nil {
-			return nil, nil, err
+	if len(returned) > 0 && !f.ignoreJournal {
+		var flags string
+		for _, text := range returned {
+			flags += " --remove " + remedy.Word(text)
 		}
+		return nil, nil, fmt.Errorf("the node policy allows %s, which you have removed. In place of --renew, pass:%s\n"+
+			"If you trust them again, add --ignore-journal-unsafe instead", cli.Count(len(returned), "build"), flags)
 	}
 	return f.buildChange(c, m)
 }
 
-func (f *policyFlags) checkLostRemovals(c api.Cluster, m *api.Manifest, mandate *api.Mandate) error {
+// findReturnedBuilds returns the constraints in force that are missing from a later node policy in the signers' journals.
+func (f *policyFlags) findReturnedBuilds(c api.Cluster, m *api.Manifest) ([]string, error) {
+	mandate, err := c.Mandate(m)
+	if err != nil {
+		return nil, err
+	}
 	signed, err := journal.ReadSigner(f.cluster.Streams, journal.Paths(f.keys...), mandate.Operators.Keys...)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	last := signed.LastNodePolicy(c.ClusterID, m)
 	if last == nil || mandate.Policy.Newer(last.NodePolicy) {
-		return nil
+		return nil, nil
 	}
-	for _, text := range mandate.Policy.Constraints {
-		if slices.Contains(last.Revoked, text) {
-			return fmt.Errorf("the node policy allows %q, which you have removed (%s). Remove it again with --remove "+
-				"in place of --renew. If you still trust that build, add --ignore-journal-unsafe", text, last.Origin)
+	isKept := func(text string) bool { return slices.Contains(last.Constraints, text) }
+	return slices.DeleteFunc(slices.Clone(mandate.Policy.Constraints), isKept), nil
+}
+
+// warnOfReturnedBuilds is for the first node policy after a restore, which ends the protection of earlier minimums. It
+// only warns, because nothing may block the removal of another build.
+func (f *policyFlags) warnOfReturnedBuilds(c api.Cluster, m *api.Manifest, kept []string) (warnings []string) {
+	returned, err := f.findReturnedBuilds(c, m)
+	if err != nil {
+		return []string{"WARNING: your journal was not checked for lost removals: " + cli.OneLine(err.Error())}
+	}
+	for _, text := range returned {
+		if slices.Contains(kept, text) {
+			warnings = append(warnings, fmt.Sprintf("WARNING: this keeps %q, which you have removed. Add --remove for it", text))
 		}
 	}
-	return nil
+	return warnings
 }
 
 // buildChange applies the flags to the current node policy, and returns the statement body with its description. The
@@ -142,6 +161,10 @@ func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody
 		if !slices.Contains(list, text) {
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
 		}
+	}
+
+	if isFirstAfterRestore := c.Epoch > max(current.Epoch, 1); isFirstAfterRestore && len(f.keys) > 0 {
+		says = append(says, f.warnOfReturnedBuilds(c, m, list)...)
 	}
 
 	change := &api.NodePolicyChange{Parent: current.Version, Constraints: list}

@@ -54,6 +54,7 @@ func (f *Flags) RegisterOffline(s *cli.Streams, flags *pflag.FlagSet) {
 type Target struct {
 	File     *clusterfile.File
 	World    *sim.World // nil for real hardware
+	FileName string     // the path of File
 	Root     attest.Root
 	minEpoch uint64 // the lowest epoch to accept
 
@@ -76,7 +77,7 @@ func (f *Flags) World() (*sim.World, error) {
 
 // Open reads the cluster file, and selects the root of trust: that of real hardware, or of a simulated world.
 func (f *Flags) Open() (*Target, error) {
-	t := &Target{Root: attest.IntelRoot(), minEpoch: f.MinEpoch}
+	t := &Target{FileName: f.ClusterFile(), Root: attest.IntelRoot(), minEpoch: f.MinEpoch}
 	var err error
 	t.World, err = f.World()
 	if err != nil {

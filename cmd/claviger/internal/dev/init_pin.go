@@ -115,7 +115,7 @@ func checkReplaceable(path string) error {
 		return nil
 	}
 	return fmt.Errorf("%s is not the pin of a simulated cluster, so nothing was changed. Move it away, or replace it "+
-		"yourself with 'claviger policy show TEAM/NAME --pin >%s'", path, remedy.Path(path))
+		"yourself with 'claviger policy show TEAM/NAME --cluster CLUSTER --pin >%s'", path, remedy.Path(path))
 }
 
 func pinsSimulator(raw []byte) bool {

@@ -74,12 +74,23 @@ func TestRenewalRefusesABuildThatTheSignerHasRemoved(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const policy = "cluster policy --cluster @production/cluster.json --key @alice.key"
-	build := "C:" + strings.Repeat("ab", 32)
+	first, second := "C:"+strings.Repeat("ab", 32), "C:"+strings.Repeat("cd", 32)
 	l := newCluster(t, "a")
-	l.wantOutput(0, "accepted", policy+" --key @bob.key --add "+build)
-	l.wantOutput(0, "removes", policy+" --out @removal.json --remove "+build) // it never takes effect
-	l.wantOutput(1, "which you have removed", policy+" --key @bob.key --renew")
+	l.wantOutput(0, "accepted", policy+" --key @bob.key --add "+first+" --add "+second)
+	l.wantOutput(0, "removes", policy+" --out @removal.json --remove "+first+" --remove "+second) // it never takes effect
+	refusal := l.wantOutput(1, "which you have removed", policy+" --key @bob.key --renew")
+	l.mustMatch(refusal, `(--remove '`+first+`.*--remove '`+second+`)`)
 	l.wantOutput(0, "accepted", policy+" --key @bob.key --renew --ignore-journal-unsafe")
+}
+
+// A host could cut one node off before the removal of its build, and let an operator reach only that node.
+func TestNoFileIsPrintedFromNodesBehindItsRecords(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	current := l.wantOutput(0, `"min_node_policy": 1`, "cluster status @production --pin")
+	l.writeFile("later.json", strings.Replace(current, `"min_node_policy": 1`, `"min_node_policy": 2`, 1))
+	l.wantOutput(1, "may run a revoked build", "cluster status --cluster @later.json --pin")
 }
 
 // wantFolderMinimums checks that a build gets the restored epoch and a node policy from the folder alone, and that the
