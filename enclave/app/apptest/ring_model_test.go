@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -98,12 +99,17 @@ func (m *ringModel) noteRestore(step string, restored policyFacts) {
 	m.maxLogged += 2 // the program may notice that the node was away
 }
 
-// outageBegan returns the start of the outage that history[i] is a part of.
+// outageBegan returns the start of the outage that history[i] is a part of. An interruption that is too short for a poll does not count.
 func (m *ringModel) outageBegan(i int) time.Time {
-	for m.history[i-1].outage != noOutage {
-		i--
+	began := m.history[i].since
+	for _, earlier := range slices.Backward(m.history[:i]) {
+		if earlier.outage != noOutage {
+			began = earlier.since
+		} else if began.Sub(earlier.since) >= revocationDelay {
+			break
+		}
 	}
-	return m.history[i].since
+	return began
 }
 
 // heldFor reports whether a condition has held without a break, from d before a call until now.

@@ -52,10 +52,11 @@ func (c *check) checkReturns() {
 }
 
 // undoes judges a repair by what the removal left, because the policy in force is outdated. A retirement can only be
-// repeated after the confirmation.
+// repeated after the confirmation, so it stops only a step that would enable its versions meanwhile.
 func (c *check) undoes(right access.Right, removal plan.Removal) bool {
 	if c.Source == FromJournal {
-		return removal.Statement().Kind != govern.RetireKeys && removal.UndoneBy(access.Rights{right})
+		mustWait := removal.Statement().Kind == govern.RetireKeys && c.kind != govern.EnableKeys
+		return !mustWait && removal.UndoneBy(access.Rights{right})
 	}
 	return c.bringsBack(right, removal.Right)
 }
