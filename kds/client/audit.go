@@ -80,8 +80,7 @@ func (c *Client) Refusals(ctx context.Context, req api.AuditRequest) ([]NodeRefu
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
-	addresses, spare := c.endpoints.orderForCall()
-	addresses = append(addresses, spare...)
+	addresses := c.endpoints.orderForCall()
 	answers := make(chan NodeRefusals, len(addresses))
 	for _, address := range addresses {
 		go func() { answers <- c.fetchRefusals(ctx, address, req, cluster.Members) }()

@@ -27,6 +27,7 @@ type Client struct {
 	cancel       context.CancelFunc
 	revision     uint64 // the API revision that this client understands
 	endpoints    *endpoints
+	hedging      hedging
 	leader       leaderRoute
 	memberPoller memberPoller
 	backoff      refusalBackoff

@@ -157,7 +157,7 @@ func TestLeaderHintsAreFollowed(t *testing.T) {
 		"another refusal":    {&api.Problem{Code: api.CodeBusy, Leader: &api.Leader{APIAddr: "z:1"}}, "b:1"},
 		"no refusal, a loss": {errors.New("lost"), "b:1"},
 	} {
-		tr := newEndpointPicker([]string{"a:1", "b:1", "c:1"}, nil)
+		tr := newEndpointPicker([]string{"a:1", "b:1", "c:1"})
 		tr.excluded["x:1"] = true
 		tr.nextEndpoint()
 		tr.noteFailure("a:1", tt.err)
@@ -165,7 +165,7 @@ func TestLeaderHintsAreFollowed(t *testing.T) {
 			t.Errorf("%s: got %s after %v, want %s at once", name, got, pause, tt.want)
 		}
 	}
-	tr := newEndpointPicker([]string{"a:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1"})
 	var asked []string
 	for i := range maxHops + 2 {
 		at, _, _ := tr.nextEndpoint()
@@ -180,7 +180,7 @@ func TestLeaderHintsAreFollowed(t *testing.T) {
 // Each endpoint is asked once in a round. One that the last round followed a hint to is not asked twice.
 func TestEachEndpointIsAskedOncePerRound(t *testing.T) {
 	t.Parallel()
-	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1", "b:1"})
 	tr.nextEndpoint()
 	tr.noteFailure("a:1", notLeader("b:1"))
 	for i, want := range []struct {
@@ -217,7 +217,7 @@ func TestOrder(t *testing.T) {
 	c := newEndpoints([]string{"a:1", "b:1", "c:1"})
 	for range 20 {
 		c.preferred, c.silent = "b:1", map[string]bool{"a:1": true}
-		if got, _ := c.orderForCall(); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
+		if got := c.orderForCall(); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
 			t.Fatalf("order %v, want b, c, a", got)
 		}
 	}
@@ -226,7 +226,7 @@ func TestOrder(t *testing.T) {
 		t.Errorf("preferred %q, silent %v; want b preferred and c silent", c.preferred, c.silent)
 	}
 	c.putLast("b:1")
-	if got, _ := c.orderForCall(); c.preferred != "" || len(got) != 3 {
+	if got := c.orderForCall(); c.preferred != "" || len(got) != 3 {
 		t.Errorf("preferred %q, order %v; want no preference and 3 endpoints", c.preferred, got)
 	}
 	c.putLast("leader:1")

@@ -50,7 +50,8 @@
 // call starts with the endpoint that answered most recently. Endpoints go to the end of the list if they were slow or silent, or if no
 // majority confirmed their refusal.
 //
-// If a node has not answered within a second, the client also asks the next node, and uses the first answer. So the transparency log can
+// If a node has not answered within a second, or has not accepted the connection within a quarter of that, the client also asks the next
+// node, and uses the first answer. It waits longer while all nodes are slow. So the transparency log can
 // have two records of one key release. Signed statements, and writes of secrets and of holds (see [Client.Hold]), are sent
 // to one node at a time, and only after that node has answered a probe.
 //

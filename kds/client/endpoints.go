@@ -38,12 +38,11 @@ func newEndpoints(configured []string) *endpoints {
 // orderForCall returns the preferred endpoint, and then the others by their rank. Endpoints that gave no answer last time
 // come at the end, so that calls with a short deadline do not all time out at the same silent endpoint.
 //
-// Configured endpoints that gave no answer and are not members have probably been replaced. They are returned separately,
-// as spares.
-func (e *endpoints) orderForCall() (list, spare []string) {
+// Among those, members come first, because a configured endpoint that is no member has probably been replaced.
+func (e *endpoints) orderForCall() (list []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	var unanswered []string
+	var unanswered, replaced []string
 	if e.preferred != "" {
 		list = append(list, e.preferred)
 	}
@@ -55,10 +54,10 @@ func (e *endpoints) orderForCall() (list, spare []string) {
 		case len(e.members) == 0 || slices.Contains(e.members, a):
 			unanswered = append(unanswered, a)
 		default:
-			spare = append(spare, a)
+			replaced = append(replaced, a)
 		}
 	}
-	return append(list, unanswered...), spare
+	return slices.Concat(list, unanswered, replaced)
 }
 
 // majoritySize returns the size of a majority of the members. While no members are known, it counts the configured endpoints

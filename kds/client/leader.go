@@ -166,8 +166,7 @@ func (c *Client) routeCall(cl call, run func(first string) error) error {
 // client by claiming to lead. Unless the address is the current one, the node there must confirm that it leads. That request opens
 // and verifies the channel, so no call waits for the handshake.
 func (c *Client) findLeader(current string) (address string, ok bool) {
-	order, _ := c.endpoints.orderForCall()
-	leader, home, ok := c.askForLeader(order[0])
+	leader, home, ok := c.askForLeader(c.endpoints.orderForCall()[0])
 	switch {
 	case !ok || !addressbook.Valid(leader.APIAddr):
 		return "", false

@@ -81,7 +81,7 @@ func TestOneNodesRefusalEndsNothing(t *testing.T) {
 				if _, err := s.keyWithin(c, time.Minute); err != nil {
 					s.Errorf("one refuses, and one serves: %v", err)
 				}
-				if order, _ := c.endpoints.orderForCall(); order[0] != "d:1" {
+				if order := c.endpoints.orderForCall(); order[0] != "d:1" {
 					s.Errorf("the next call asks %q, want d:1 first", order)
 				}
 			})

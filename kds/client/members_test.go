@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -136,30 +137,28 @@ func TestNoMembers(t *testing.T) {
 	})
 }
 
-// A configured endpoint that is no longer a member is a spare. It is tried when all members are unreachable or after a long
-// outage, but not during a short election.
-func TestSpareEndpoints(t *testing.T) {
-	t.Parallel()
-	e := newEndpoints([]string{"gone:1"})
-	e.setMembers([]string{"d:1"}, 1)
-	e.putLast("gone:1")
-	turnOfSpare := func(err error) int {
-		tr := newEndpointPicker(e.orderForCall())
-		for turn := range 100 {
-			endpoint, _, _ := tr.nextEndpoint()
-			if endpoint == "gone:1" {
-				return turn
+// Each dead address delays a call by a quarter of a second, however many come before the one that works.
+func TestDeadAddressesCostLittle(t *testing.T) {
+	inSite(t, func(s *site) {
+		s.startNode("a:1")
+		dead := []string{"gone:1", "gone:2", "gone:3"}
+		c := s.newClient(append(dead, "a:1"), func(c *Config) {
+			dial := c.Net
+			c.Net = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if addr != "a:1" {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return dial(ctx, network, addr)
 			}
-			tr.noteFailure(endpoint, err)
+		})
+		c.endpoints.putLast("a:1")
+		for _, want := range []time.Duration{time.Duration(len(dead)) * connectDelay, 0} { // the second call starts at a:1
+			began := time.Now()
+			_, _, err := c.Key(s.Context(), keyRequest)
+			if took := time.Since(began); err != nil || took != want {
+				s.Errorf("got %v after %v, want a key after %v", err, took, want)
+			}
 		}
-		return -1
-	}
-	for want, err := range map[int]error{1: errors.New("connection refused"), 8: api.NewProblem(api.CodeNoQuorum, "an election")} {
-		if got := turnOfSpare(err); got != want {
-			t.Errorf("%v: the spare endpoint has turn %d, want %d", err, got, want)
-		}
-	}
-	if got := turnOfSpare(ErrNode); got != 1 {
-		t.Errorf("an impostor: the spare endpoint has turn %d, want 1", got)
-	}
+	})
 }

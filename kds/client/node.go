@@ -79,7 +79,7 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 	if err := c.backoff.checkEndpoint(addr, own); err != nil {
 		return nil, err
 	}
-	raw, err := c.cfg.Net(ctx, network, addr)
+	raw, err := c.connect(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -15,16 +15,13 @@ import (
 // endpointPicker decides which endpoint one call asks next. It goes in rounds over the endpoints that may still answer, with a pause
 // between rounds. A leader that a node has named comes first.
 type endpointPicker struct {
-	all          []string // the regular endpoints, without the spares
-	spare        []string // endpoints that are probably gone; see endpoints.orderForCall
-	nodeAnswered bool     // whether a node has answered in this round
-	sparesTried  bool     // whether the spares were tried in this round
-	round        []string // not yet asked in this round
-	leaderHint   string
-	hops         int // hints followed in this round
-	pause        time.Duration
-	errs         map[string]error // last error by endpoint
-	excluded     map[string]bool  // endpoints that this call does not ask again
+	all        []string
+	round      []string // not yet asked in this round
+	leaderHint string
+	hops       int // hints followed in this round
+	pause      time.Duration
+	errs       map[string]error // last error by endpoint
+	excluded   map[string]bool  // endpoints that this call does not ask again
 
 	running  []string           // asked, and no answer yet; the oldest first
 	majority int                // how many nodes are a majority
@@ -37,10 +34,9 @@ type refuser struct {
 	err  error
 }
 
-func newEndpointPicker(endpoints, spare []string) *endpointPicker {
+func newEndpointPicker(endpoints []string) *endpointPicker {
 	return &endpointPicker{
 		all:      endpoints,
-		spare:    spare,
 		round:    slices.Clone(endpoints),
 		errs:     map[string]error{},
 		excluded: map[string]bool{},
@@ -66,14 +62,9 @@ func (t *endpointPicker) nextEndpoint() (endpoint string, pause time.Duration, o
 		t.round = slices.DeleteFunc(t.round, func(e string) bool { return e == endpoint })
 		return endpoint, 0, true
 	}
-	// Trying a dead spare address can take a whole AttemptTimeout. So the spares are tried only if no node has answered in this
-	// round, or if the outage has lasted long. A short election does not count as such an outage.
-	sparesDue := !t.nodeAnswered || t.pause == maxPause
-	if len(t.round) == 0 && !t.sparesTried && sparesDue {
-		t.queueSpares()
-	}
 	if len(t.round) == 0 {
-		t.startRound()
+		t.hops = 0
+		t.round = t.filterAskable(t.all)
 		if len(t.round) == 0 {
 			return "", 0, false
 		}
@@ -82,22 +73,6 @@ func (t *endpointPicker) nextEndpoint() (endpoint string, pause time.Duration, o
 	endpoint = t.round[0]
 	t.round = t.round[1:]
 	return endpoint, pause, true
-}
-
-// startRound begins a new round. If none of the regular endpoints can be asked, the round consists of the spares.
-func (t *endpointPicker) startRound() {
-	t.hops = 0
-	t.nodeAnswered = false
-	t.sparesTried = false
-	t.round = t.filterAskable(t.all)
-	if len(t.round) == 0 {
-		t.queueSpares()
-	}
-}
-
-func (t *endpointPicker) queueSpares() {
-	t.round = t.filterAskable(t.spare)
-	t.sparesTried = true
 }
 
 // filterAskable returns the endpoints that are neither excluded nor already being asked.
@@ -146,7 +121,7 @@ func (t *endpointPicker) countRefusal(endpoint, slot string, err error) error {
 		return err
 	}
 	hasNotRefused := func(e string) bool { return t.refusers[e].err == nil }
-	if slices.ContainsFunc(slices.Concat(t.all, t.spare), hasNotRefused) {
+	if slices.ContainsFunc(t.all, hasNotRefused) {
 		return nil
 	}
 	return mildest
@@ -172,7 +147,6 @@ func (t *endpointPicker) noteFailure(endpoint string, err error) {
 		return
 	}
 	p, isProblem := errors.AsType[*api.Problem](err)
-	t.nodeAnswered = t.nodeAnswered || isProblem
 	hasHint := isProblem && p.Code == api.CodeNotLeader && p.Leader != nil
 	if !hasHint || t.hops >= maxHops {
 		return

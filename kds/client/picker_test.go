@@ -11,7 +11,7 @@ import (
 // An attempt that the caller's own deadline cuts short must not hide what the endpoint had said before.
 func TestInterruptedAttemptKeepsTheEarlierError(t *testing.T) {
 	t.Parallel()
-	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1", "b:1"})
 	tr.noteFailure("a:1", api.NewProblem(api.CodeNoQuorum, "too few nodes"))
 	tr.noteInterrupted("a:1", context.DeadlineExceeded)
 	tr.noteInterrupted("b:1", context.Canceled)

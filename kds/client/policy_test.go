@@ -172,7 +172,7 @@ func TestErrorTextFromANodeIsSanitised(t *testing.T) {
 // A node whose epoch has ended is not asked again. Another endpoint may belong to the next epoch.
 func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 	err := api.NewProblem(api.CodeEnded, "over")
-	tour := newEndpointPicker([]string{"ended:1", "next:1"}, nil)
+	tour := newEndpointPicker([]string{"ended:1", "next:1"})
 	for range 2 {
 		if e, _, ok := tour.nextEndpoint(); ok && e == "ended:1" {
 			tour.noteFailure(e, err)

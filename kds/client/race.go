@@ -13,10 +13,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// firstHedgeDelay is how long a call waits for one node before it also asks the next. The delay doubles with each further node, so
-// that a cluster that is slow as a whole gets few extra requests.
-const firstHedgeDelay = time.Second
-
 // attemptStack is about as large as the stack that an attempt uses.
 type attemptStack [8 << 10]byte
 
@@ -47,8 +43,7 @@ func (cl call) oneAtATime() bool {
 func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPicker, onFailure func(error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(exchange.ErrNotNeeded) // a context that has already ended keeps its cause
-	endpointCount := len(picker.all) + len(picker.spare)
-	probing := cl.oneAtATime() && endpointCount > 1
+	probing := cl.oneAtATime() && len(picker.all) > 1
 	answers := make(chan rawAnswer)
 	finished := make(chan struct{})
 	defer close(finished)
@@ -71,14 +66,14 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 		}
 	}
 
-	hedgeDelay := firstHedgeDelay
+	timer := c.newHedgeTimer()
 	for {
-		var hedge <-chan time.Time
+		var check <-chan time.Time
 		if ctx.Err() == nil { // after ctx has ended, only wait for the running attempts
 			if endpoint, delay, ok := picker.nextEndpoint(); ok {
 				picker.noteAsked(endpoint)
 				go attempt(endpoint, delay)
-				hedge = time.After(delay + hedgeDelay)
+				check = time.After(timer.start(endpoint, delay))
 			}
 		}
 		if len(picker.running) == 0 {
@@ -87,17 +82,37 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 			}
 			return fmt.Errorf("kds client: no endpoint proved to be an available node of cluster %s: %w", c.cfg.ClusterID, picker.joinErrors())
 		}
-		select {
-		case <-hedge:
-			hedgeDelay = min(2*hedgeDelay, c.cfg.AttemptTimeout)
-		case a := <-answers:
-			if probing && a.err == nil {
-				a = c.fetchAnswer(ctx, a.endpoint, cl)
-			}
-			if done, err := c.handleAnswer(ctx, cl, picker, a, onFailure); done {
-				return err
-			}
+		a, answered := awaitAnswer(answers, check, &timer)
+		if !answered {
+			continue
 		}
+		if probing && a.err == nil {
+			a = c.fetchAnswer(ctx, a.endpoint, cl)
+		}
+		overtook := picker.running[0] != a.endpoint
+		done, err := c.handleAnswer(ctx, cl, picker, a, onFailure)
+		if done && err == nil {
+			timer.noteSuccess(a.endpoint, overtook)
+		}
+		if done {
+			return err
+		}
+	}
+}
+
+// awaitAnswer reports false if it is time to ask another endpoint. It waits without a limit if check is nil.
+func awaitAnswer(answers <-chan rawAnswer, check <-chan time.Time, timer *hedgeTimer) (rawAnswer, bool) {
+	for {
+		select {
+		case a := <-answers:
+			return a, true
+		case <-check:
+		}
+		wait := timer.check()
+		if wait == 0 {
+			return rawAnswer{}, false
+		}
+		check = time.After(wait)
 	}
 }
 

@@ -39,6 +39,42 @@ func TestALateAnswerCostsASecond(t *testing.T) {
 	})
 }
 
+// A client stops hedging while that does not help, and starts again when the overload is over.
+func TestHedgingFollowsAnOverload(t *testing.T) {
+	for name, endOverload := range map[string]func(*site, *Client){
+		"after a quick answer": func(s *site, c *Client) { _, _ = s.keyWithin(c, time.Minute) },
+		"after a pause":        func(*site, *Client) { time.Sleep(hedgeHalfLife) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(s *site) {
+				a, b := s.startNode("a:1"), s.startNode("b:1")
+				c := s.newClient([]string{"a:1", "b:1"}, func(c *Config) {
+					c.NoMembers = true
+					c.AttemptTimeout = DefaultAttemptTimeout
+				})
+				a.setRequestHook(delayBy(1200 * time.Millisecond))
+				b.setRequestHook(delayBy(1200 * time.Millisecond))
+				for range 10 {
+					if _, err := s.keyWithin(c, time.Minute); err != nil {
+						s.Fatal(err)
+					}
+				}
+				if hedged := b.service.countCalls(); hedged != 1 {
+					s.Errorf("%d of 10 calls were hedged, want only the first", hedged)
+				}
+
+				a.setRequestHook(delayBy(0))
+				b.setRequestHook(delayBy(0))
+				endOverload(s, c)
+				a.setRequestHook(delayBy(time.Hour))
+				if took, err := s.keyWithin(c, time.Minute); err != nil || took != firstHedgeDelay {
+					s.Errorf("beside a frozen node: got %v after %v, want a key after %v", err, took, firstHedgeDelay)
+				}
+			})
+		})
+	}
+}
+
 func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		for _, addr := range threeNodes {

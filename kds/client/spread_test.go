@@ -12,7 +12,7 @@ func TestClientReturnsToARestartedNode(t *testing.T) {
 		wantFirst := func(want string) {
 			s.Helper()
 			s.mustAnswer(c)
-			if got, _ := c.endpoints.orderForCall(); got[0] != want {
+			if got := c.endpoints.orderForCall(); got[0] != want {
 				s.Errorf("the client uses %s, want %s", got[0], want)
 			}
 		}

@@ -264,7 +264,7 @@ func (m *storm) stopNode() int {
 
 func (m *storm) countClientsOf(node *member) (count int) {
 	for _, c := range m.clients {
-		if order, _ := c.endpoints.orderForCall(); order[0] == node.addr {
+		if order := c.endpoints.orderForCall(); order[0] == node.addr {
 			count++
 		}
 	}

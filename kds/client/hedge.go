@@ -1,0 +1,124 @@
+package client
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+)
+
+// A call waits for an endpoint only as long as it has reason to expect an answer, and then asks the next one too:
+//
+//   - An address that has not accepted the TCP connection gets connectDelay. It is probably gone, or behind a firewall.
+//   - A node that is connected gets firstHedgeDelay, or more if asking another node has recently not been faster.
+const (
+	connectDelay    = 250 * time.Millisecond // as in RFC 8305
+	firstHedgeDelay = time.Second
+	hedgeHalfLife   = 30 * time.Second
+)
+
+// hedging holds what a client has learned for that rule.
+type hedging struct {
+	mu         sync.Mutex
+	connecting map[string]int // the number of unfinished TCP connections, by endpoint
+	raised     time.Duration  // the delay after the last useless hedge
+	raisedAt   time.Time
+}
+
+// connect opens a plain connection, and notes meanwhile that the endpoint has not accepted it.
+func (c *Client) connect(ctx context.Context, network, endpoint string) (net.Conn, error) {
+	c.hedging.countConnecting(endpoint, +1)
+	defer c.hedging.countConnecting(endpoint, -1)
+	return c.cfg.Net(ctx, network, endpoint)
+}
+
+func (h *hedging) countConnecting(endpoint string, change int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.connecting == nil {
+		h.connecting = map[string]int{}
+	}
+	h.connecting[endpoint] += change
+	if h.connecting[endpoint] == 0 {
+		delete(h.connecting, endpoint)
+	}
+}
+
+func (h *hedging) isConnecting(endpoint string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.connecting[endpoint] > 0
+}
+
+// delay returns how long a new call waits for its first node.
+func (h *hedging) delay() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.raised == 0 {
+		return firstHedgeDelay
+	}
+	return max(h.raised>>(time.Since(h.raisedAt)/hedgeHalfLife), firstHedgeDelay)
+}
+
+// noteUselessHedge raises the delay, because the cluster is slow as a whole, and the extra requests and handshakes only add to that.
+// Slow answers alone raise nothing, or one host could keep its clients by slowing down step by step.
+func (h *hedging) noteUselessHedge(next time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.raised = next
+	h.raisedAt = time.Now()
+}
+
+// noteQuickAnswer restores the first delay, so that an election does not slow the next failover.
+func (h *hedging) noteQuickAnswer() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.raised = 0
+}
+
+// hedgeTimer applies the rule to one call.
+type hedgeTimer struct {
+	*hedging
+	began     time.Time
+	first     time.Duration // the delay with which the call began
+	current   time.Duration // doubles with each slow node
+	limit     time.Duration
+	endpoint  string // the one that was asked last
+	askedAt   time.Time
+	hasHedged bool
+}
+
+func (c *Client) newHedgeTimer() hedgeTimer {
+	delay := c.hedging.delay()
+	return hedgeTimer{hedging: &c.hedging, began: time.Now(), first: delay, current: delay, limit: c.cfg.AttemptTimeout}
+}
+
+// start notes an attempt that begins after a pause. It returns the time until the first call of check.
+func (t *hedgeTimer) start(endpoint string, pause time.Duration) time.Duration {
+	t.endpoint = endpoint
+	t.askedAt = time.Now().Add(pause)
+	return pause + connectDelay
+}
+
+// check returns how much longer to wait before the next check, or 0 if it is time to ask another endpoint.
+func (t *hedgeTimer) check() time.Duration {
+	if t.isConnecting(t.endpoint) {
+		return 0
+	}
+	if left := t.current - time.Since(t.askedAt); left > 0 {
+		return min(left, connectDelay)
+	}
+	t.current = min(2*t.current, t.limit)
+	t.hasHedged = true
+	return 0
+}
+
+// noteSuccess learns from the end of the call. overtook says whether an endpoint that was asked earlier had not answered yet.
+func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) {
+	switch {
+	case t.hasHedged && !overtook && endpoint != t.endpoint:
+		t.noteUselessHedge(min(2*t.first, t.limit/2))
+	case t.first > firstHedgeDelay && time.Since(t.began) < connectDelay:
+		t.noteQuickAnswer()
+	}
+}
