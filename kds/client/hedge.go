@@ -113,12 +113,15 @@ func (t *hedgeTimer) check() time.Duration {
 	return 0
 }
 
-// noteSuccess learns from the end of the call. overtook says whether an endpoint that was asked earlier had not answered yet.
-func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) {
-	switch {
-	case t.hasHedged && !overtook && endpoint != t.endpoint:
+// noteSuccess learns from the end of the call, and reports whether it has raised the delay. overtook says whether an endpoint that
+// was asked earlier had not answered yet.
+func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
+	if t.hasHedged && !overtook && endpoint != t.endpoint {
 		t.noteUselessHedge(min(2*t.first, t.limit/2))
-	case t.first > firstHedgeDelay && time.Since(t.began) < connectDelay:
+		return true
+	}
+	if t.first > firstHedgeDelay && time.Since(t.began) < connectDelay {
 		t.noteQuickAnswer()
 	}
+	return false
 }

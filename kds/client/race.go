@@ -91,8 +91,10 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 		}
 		overtook := picker.running[0] != a.endpoint
 		done, err := c.handleAnswer(ctx, cl, picker, a, onFailure)
-		if done && err == nil {
-			timer.noteSuccess(a.endpoint, overtook)
+		if done && err == nil && timer.noteSuccess(a.endpoint, overtook) {
+			// Another node gets the longer wait. Otherwise a host could answer just after each hedge, and keep its clients.
+			c.endpoints.putLast(a.endpoint)
+			c.leader.noteFailure(a.endpoint)
 		}
 		if done {
 			return err

@@ -75,6 +75,24 @@ func TestHedgingFollowsAnOverload(t *testing.T) {
 	}
 }
 
+// The host knows when the client hedges, and answers just before the next node can.
+func TestSlowHostCannotRaiseTheDelayForItself(t *testing.T) {
+	inSite(t, func(s *site) {
+		const usual = 20 * time.Millisecond
+		s.startNode("a:1").setRequestHook(delayBy(firstHedgeDelay + usual/2))
+		s.startNode("b:1").setRequestHook(delayBy(usual))
+		c := s.newClient([]string{"a:1", "b:1"}, func(c *Config) { c.NoMembers = true })
+		c.endpoints.putFirst("a:1")
+		for _, want := range []time.Duration{firstHedgeDelay + usual/2, usual, usual} {
+			began := time.Now()
+			_, _, err := c.Key(s.Context(), keyRequest)
+			if took := time.Since(began); err != nil || took != want {
+				s.Errorf("got %v after %v, want a key after %v", err, took, want)
+			}
+		}
+	})
+}
+
 func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		for _, addr := range threeNodes {
