@@ -45,7 +45,7 @@
 //
 //   - A key that was in use keeps unsealing for at least 30 minutes of an outage. After an hour, the keys are dropped.
 //   - A revoked build that reaches the cluster stops sealing and unsealing within 10 seconds. A host can delay that by causing an outage.
-//   - Requests to the cluster do not grow with the number of bad blobs, so you can unseal what strangers send.
+//   - Requests to the cluster do not grow with the number of bad blobs, so you can unseal untrusted input.
 //   - Every change of state is logged once, and [Keys.Ready] reports it.
 //
 // A rotation changes no blob. To finish one, seal the blobs again with the help of [Keys.Outdated].
