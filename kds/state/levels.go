@@ -7,7 +7,7 @@ import (
 )
 
 // highestLevel is the highest feature level of this build.
-const highestLevel = 18
+const highestLevel = 19
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -89,6 +89,11 @@ const (
 
 	// LevelAudit adds an audit trail for each policy.
 	LevelAudit = 18
+
+	// LevelDepartures lets the operators allow a node that stops cleanly to give up its vote.
+	LevelDepartures = 19
+	// LevelFreedPlatforms lets a node join on the machine of a slot that has had no member since the last recovery.
+	LevelFreedPlatforms = 19
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind
