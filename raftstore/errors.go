@@ -70,7 +70,7 @@ func (e *ArchiveError) Unwrap() error { return e.Err }
 // MembershipError reports which change of the configuration failed, and why. If Err is ErrOutcomeUnknown, ErrStopped or the
 // context's error, the change may still have been committed.
 type MembershipError struct {
-	Op     string // "add nonvoter", "add voter" or "remove"
+	Op     string // "add nonvoter", "add voter", "demote" or "remove"
 	Server ServerID
 	Err    error
 }

@@ -23,15 +23,17 @@ func (s *Store) MembersChanged() <-chan struct{} {
 }
 
 const (
-	opAddVoter = "add voter"
-	opRemove   = "remove"
+	opAddNonvoter = "add nonvoter"
+	opAddVoter    = "add voter"
+	opDemote      = "demote"
+	opRemove      = "remove"
 )
 
 // AddNonvoter adds a server that receives the log but does not vote. The change is rejected if prevIndex is 0, or is
 // not the index of the latest configuration. It returns the index of the new configuration once that is committed and
 // applied here. Errors have type *MembershipError.
 func (s *Store) AddNonvoter(ctx context.Context, id ServerID, addr string, prevIndex uint64) (uint64, error) {
-	return s.changeMembership(ctx, "add nonvoter", id, addr, prevIndex, func() raft.IndexFuture {
+	return s.changeMembership(ctx, opAddNonvoter, id, addr, prevIndex, func() raft.IndexFuture {
 		return s.raft.AddNonvoter(id.raftID(), raftAddress(id, addr), prevIndex, enqueueTimeoutFor(ctx))
 	})
 }
@@ -57,10 +59,20 @@ func (s *Store) unblockPromotion(prevIndex uint64) {
 	}
 }
 
+// unusedAddress stands for the address in a change that has none. It only has to pass the check of the address.
+const unusedAddress = "unused"
+
+// Demote makes a voter a nonvoter, which still receives the log, and which AddVoter can promote again. The rules of
+// AddNonvoter apply. It fails with ErrNoQuorum unless a quorum of the remaining voters responds promptly.
+func (s *Store) Demote(ctx context.Context, id ServerID, prevIndex uint64) (uint64, error) {
+	return s.changeMembership(ctx, opDemote, id, unusedAddress, prevIndex, func() raft.IndexFuture {
+		return s.raft.DemoteVoter(id.raftID(), prevIndex, enqueueTimeoutFor(ctx))
+	})
+}
+
 // Remove removes a server permanently: its identity can never be added again. The rules of AddNonvoter apply. Removing
 // a voter fails with ErrNoQuorum unless a quorum of the remaining voters responds promptly.
 func (s *Store) Remove(ctx context.Context, id ServerID, prevIndex uint64) (uint64, error) {
-	const unusedAddress = "removed" // only has to pass the check of the address
 	return s.changeMembership(ctx, opRemove, id, unusedAddress, prevIndex, func() raft.IndexFuture {
 		return s.raft.RemoveServer(id.raftID(), prevIndex, enqueueTimeoutFor(ctx))
 	})
@@ -109,7 +121,7 @@ func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) erro
 		switch {
 		case m.ID != id.raftID():
 			next.Servers = append(next.Servers, m)
-		case op == opRemove && m.Suffrage == raft.Voter:
+		case op != opAddNonvoter && m.Suffrage == raft.Voter:
 			votersChange = true
 		}
 	}
