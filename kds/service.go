@@ -352,6 +352,7 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 		Moves:           view.Moves,
 		NextNodePolicy:  view.NextNodePolicy,
 		AWS:             view.AWS,
+		LeaveOnStop:     view.LeaveOnStop,
 		NextEvaluations: s.judge.Outlook(),
 		Firmware:        s.firmwareReport(view),
 	}

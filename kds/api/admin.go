@@ -26,6 +26,7 @@ const (
 	AdminTeamRights    = "team-rights"    // from feature level 14 on
 	AdminClockLead     = "clock-lead"     // from feature level 14 on
 	AdminAWS           = "aws"            // from feature level 16 on
+	AdminLeaveOnStop   = "leave-on-stop"  // from feature level 19 on
 )
 
 // ErrAdmin means that an admin statement is invalid. Operators should not sign it, and a cluster refuses it.
@@ -45,7 +46,7 @@ type AdminStatement struct {
 
 // AdminBody is the change that a statement orders. It is a *NodePolicyChange, *Ticket, *RemoveSlot, *Stop, *Team,
 // *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *BindingsDrop, *ReleaseQuotas, *MovesAllowance, *TeamRights,
-// *ClockLead or *AWSSwitch.
+// *ClockLead, *AWSSwitch or *LeaveOnStop.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // checks the bounds that do not depend on the state
@@ -233,6 +234,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(ClockLead)
 	case AdminAWS:
 		body = new(AWSSwitch)
+	case AdminLeaveOnStop:
+		body = new(LeaveOnStop)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

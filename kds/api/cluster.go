@@ -76,6 +76,8 @@ type Cluster struct {
 	NextNodePolicy []string `json:"next_node_policy,omitempty" since:"11"` // comes into force when all members satisfy it; unverified
 
 	AWS bool `json:"aws,omitempty" since:"14"` // the cluster accepts evidence from AWS; see AWSSwitch
+
+	LeaveOnStop bool `json:"leave_on_stop,omitempty" since:"19"` // a node that stops cleanly gives up its vote; see LeaveOnStop
 }
 
 // Policy verifies the reply's node policy under the manifest that Verify returned. The operators must have signed its version and

@@ -32,7 +32,8 @@ import (
 //	16 audit trails, refusals, Build.ConfigID, and HoldReply.Unrecorded
 //	17 the members of a team, and the limit and number of its policies
 //	18 SecretInfo.Index and Usage.Forgotten
-func KnownRevision() uint64 { return 18 }
+//	19 Cluster.LeaveOnStop
+func KnownRevision() uint64 { return 19 }
 
 // Revision is the API revision of an earlier release. Its value never changes.
 //

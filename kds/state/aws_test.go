@@ -119,10 +119,11 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 		if recovered, _ := recoverUntilAdmission(t, m); recovered.AllowsAWS() != on {
 			t.Errorf("a recovery has changed the switch from %t", on)
 		}
-		if err := New().Restore(bytes.NewReader(raw[:len(raw)-emptyTrailsSize-1])); err == nil {
+		at := len(raw) - emptyTrailsSize - 2 // the switch for AWS, and that for departures, come before the trails
+		if err := New().Restore(bytes.NewReader(raw[:at])); err == nil {
 			t.Error("a snapshot without the switch was restored")
 		}
-		raw[len(raw)-emptyTrailsSize-1] = 0xf4 // sets the AWS switch, the last byte before the trails, to CBOR's false
+		raw[at] = 0xf4 // CBOR's false
 		if err := New().Restore(bytes.NewReader(raw)); on && (err == nil || !strings.Contains(err.Error(), "switched off")) {
 			t.Errorf("a member on AWS without the switch: %v, want an error that says AWS is switched off", err)
 		}

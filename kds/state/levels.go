@@ -119,6 +119,8 @@ func RequiredLevel(body api.AdminBody) uint64 {
 		return LevelSecrets
 	case *api.AWSSwitch:
 		return LevelAWS
+	case *api.LeaveOnStop:
+		return LevelDepartures
 	}
 	return math.MaxUint64
 }

@@ -28,6 +28,7 @@ func TestAdminStatementsNeedTheirLevel(t *testing.T) {
 		{new(api.TeamRights), 14},
 		{new(api.ClockLead), 14},
 		{new(api.AWSSwitch), 16},
+		{new(api.LeaveOnStop), 19},
 	} {
 		kind := c.body.AdminKind()
 		if got := RequiredLevel(c.body); got != c.level {

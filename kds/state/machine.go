@@ -175,6 +175,7 @@ type View struct {
 	Moves            api.Moves
 	NextNodePolicy   []string // the node policy that comes into force when all members satisfy it; nil if no policy is waiting
 	AWS              bool     // evidence of AWS is allowed
+	LeaveOnStop      bool     // a node that stops cleanly gives up its vote
 }
 
 // data is the state. It is a value: nothing that it points to is ever changed in place. So a copy of the struct is a snapshot.
@@ -218,6 +219,7 @@ type data struct {
 	machineMoves      machineMoves
 	rollout           rollout
 	allowsAWS         bool
+	leaveOnStop       bool
 	trails            trails
 	pendingRecovery   *pendingRecovery // while it is set, all other fields except applied are zero
 }
@@ -435,6 +437,7 @@ func (d *data) bootstrapCluster(g *Genesis) (any, error) {
 		return nil, err
 	}
 	founded.allowsAWS = g.Level >= LevelAWS && NamesAWS(founded.nodeConstraints)
+	founded.leaveOnStop = g.Level >= LevelDepartures
 	if err := founded.appendEpochLeaf(); err != nil {
 		return nil, err
 	}
@@ -644,6 +647,7 @@ func (m *Machine) View() View {
 		},
 		NextNodePolicy: d.rollout.constraints,
 		AWS:            d.allowsAWS,
+		LeaveOnStop:    d.leaveOnStop,
 	}
 	if d.pendingRecovery != nil {
 		v.Recovering = true

@@ -83,6 +83,9 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, attached attachmen
 		return nil
 	case *api.AWSSwitch:
 		return d.switchAWS(b.Allow)
+	case *api.LeaveOnStop:
+		d.leaveOnStop = b.Enabled
+		return nil
 	}
 	return errUnknownAdminKind
 }

@@ -424,7 +424,7 @@ func parseRegisters(src *snapshotReader, knownLevel uint64) (*data, error) {
 	return d, nil
 }
 
-// restoreSectionsAfterPolicies reads the registers, the holds, the secrets, the AWS switch and the audit trails, with which the
+// restoreSectionsAfterPolicies reads the registers, the holds, the secrets, the two switches and the audit trails, with which the
 // snapshot must end.
 func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapshotReader) error {
 	var err error
@@ -442,6 +442,9 @@ func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapsh
 		return err
 	}
 	if err := d.restoreAWS(src); err != nil {
+		return err
+	}
+	if err := d.restoreLeaveOnStop(src); err != nil {
 		return err
 	}
 	if err := d.restoreTrails(src); err != nil {

@@ -231,6 +231,7 @@ func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
 		d.writeHolds,
 		d.writeSecrets,
 		d.writeAWS,
+		d.writeLeaveOnStop,
 		d.writeTrails,
 	}
 	var written int64
