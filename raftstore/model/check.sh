@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the models and their mutations and prints one table:
 #   check.sh            all of variants.txt, a few minutes on two cores
-#   check.sh short      the base model and two mutations, some seconds
+#   check.sh short      the base model and three mutations, some seconds
 #   check.sh all FILE   the variants of another file
 # Exits with 1 if any run says something else than expected and 2 if it cannot run.
 # JOBS (2) runs at once, each with at most MEMORY (1500) megabytes.

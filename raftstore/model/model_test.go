@@ -54,9 +54,9 @@ func needTools(t *testing.T) {
 	}
 }
 
-var all = flag.Bool("model.all", false, "run every variant of the models, a few minutes on two cores, instead of the base model and two mutations")
+var all = flag.Bool("model.all", false, "run every variant of the models, a few minutes on two cores, instead of the base model and three mutations")
 
-// TestModels runs the base model and two mutations, or with -model.all every variant. The output of check.sh must show that each of them
+// TestModels runs the base model and three mutations, or with -model.all every variant. The output of check.sh must show that each of them
 // ran, and had the result that variants.txt expects.
 func TestModels(t *testing.T) {
 	testtier.Release(t)
@@ -86,7 +86,7 @@ func TestModels(t *testing.T) {
 			caught++
 		}
 	}
-	if held == 0 || caught < 2 {
+	if held == 0 || caught < 3 {
 		t.Errorf("%d models held and %d mutations were caught: the test tested nothing", held, caught)
 	}
 }

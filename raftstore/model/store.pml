@@ -1,6 +1,6 @@
 /*
- * One boot = one server: consensus, admission, rejoin, reads and hostile disks
- * within one epoch. Recovery between epochs is in recovery.pml.
+ * One boot = one server: consensus, admission, rejoin, departures, reads and hostile disks
+ * within one epoch, and whether its disks show a loss. Recovery between epochs is in recovery.pml.
  *
  * What is abstracted, what is bounded and what is left out is said in README.md.
  * Each rule of the design that a switch M_... can break is marked "rule:".
@@ -27,6 +27,9 @@
 #ifdef SURGE	/* four voters, as in the middle of an upgrade that adds before it removes; boot 3 has a slot of its own */
 #define VOTERS0 15
 #define SLOT_OF(s) (s)
+#elif defined(FIVE)	/* five voters from the start */
+#define VOTERS0 31
+#define SLOT_OF(s) (s)
 #else
 #define VOTERS0 7
 #define SLOT_OF(s) ((s) < 3 -> (s) : ((s) == 3 -> SLOT3 : SLOT4))
@@ -38,15 +41,23 @@
 #ifndef CANDIDATES
 #define CANDIDATES 31	/* who may campaign, as a mask */
 #endif
+#ifndef LEAVERS
+#define LEAVERS 31	/* who may be demoted, as a mask; -DDEMOTIONS=n allows n demotions, and adds the restore */
+#endif
+#ifndef PROMOTIONS
+#define PROMOTIONS 0	/* requests of nonvoters for their vote */
+#endif
 
 /* An entry is term*32 + what. */
 #define NOOP 1
 #define WRITE 2
 #define ADMIT(j, inc) (3 + ((j) - 3) * 2 + ((inc) - 2))	/* incarnations 2 and 3 of the slot; 3..6 */
 #define ADDN(j) (4 + (j))	/* nonvoter; 7, 8 */
-#define ADDV(j) (6 + (j))	/* voter; 9, 10 */
+#define ADDV(j) ((j) < 3 -> 23 + (j) : 6 + (j))	/* voter; 23..25, 9, 10 */
 #define REM(s) (11 + (s))	/* 11..15 */
 #define SWAP(j) (13 + (j))	/* only in a mutation; 16, 17 */
+#define DEMOTE(s) (18 + (s))	/* 18..22 */
+#define ALONE(s) (26 + (s))	/* only in a mutation; 26..30 */
 #define WHAT(x) ((x) & 31)
 #define TERM(x) ((x) >> 5)
 #define HAS(mask, s) (((mask) >> (s)) & 1)
@@ -96,6 +107,9 @@ bit dwiped;
 #ifdef SURGE
 bit removed;
 #endif
+#ifdef DEMOTIONS
+byte demotions = DEMOTIONS, promotions = PROMOTIONS;
+#endif
 
 /* The invariants of README.md. Each is true until it is broken. */
 bool one_leader_per_term = true;
@@ -106,6 +120,7 @@ bool members_hold_roots = true;
 bool one_voter_per_slot = true;	/* two claimants of a slot: one admitted */
 bool linearizable_reads = true;
 bool disk_is_powerless = true;	/* no vote, ack or campaign under an identity from disk */
+bool no_silent_loss = true;	/* a restore that reports no loss has every committed entry */
 
 /* What a run with -DGOAL=... must reach. */
 #define REJOINED (lead[3] && commit[3] > 0)	/* the later boot leads and commits */
@@ -113,6 +128,15 @@ bool disk_is_powerless = true;	/* no vote, ack or campaign under an identity fro
 #define READ rdone
 #define ROLLED_BACK (dused && REJOINED)
 #define GROWN (removed && POP(V[1]) == 4 && HAS(V[1], 4) && lead[1] && commit[1] >= ci[1] && ci[1] > 0)
+#define SETTLED(s) (lead[s] && commit[s] == size[s])
+#define WROTE(s) (SETTLED(s) && WHAT(log[s].e[size[s] - 1]) == WRITE)
+#define LONE_WRITE (WROTE(0) && V[0] == 1)
+#define FINISHED_BY_NEXT_LEADER (WROTE(1) && V[1] == 2 && log[1].e[1] == 32 + DEMOTE(2) && commit[0] == 0 && size[2] == 1)
+#define VOTES_AGAIN (SETTLED(2) && V[2] == 5 && WHAT(log[2].e[1]) == DEMOTE(2))	/* and even leads */
+#define RETURNED_EARLY (SETTLED(0) && V[0] == 11 && WHAT(log[0].e[1]) == ADMIT(3, 2) && WHAT(log[0].e[2]) == DEMOTE(2))
+/* For -DRESTORED=...: a restore reports no loss with the disks h5, of which h4 is the newest. */
+#define ALL_STOPPED (h5 == VOTERS0 && POP(V[h4]) == 2 && glen < ci[h4])	/* in the middle of a departure */
+#define FROM_LONE_VOTER (WROTE(h4) && POP(V[h4]) == 1)
 bool unreachable = true;
 
 hidden byte h1, h2, h3, h4, h5, h6, h7, h8;	/* scratch inside one d_step, never state */
@@ -140,6 +164,11 @@ inline configure(s)
 		:: h2 >= REM(0) && h2 <= REM(4) -> h2 = h2 - 11; V[s] = V[s] & ~BIT(h2); N[s] = N[s] & ~BIT(h2); ci[s] = h1 + 1
 		:: h2 == SWAP(3) || h2 == SWAP(4) -> h2 = h2 - 13;
 			V[s] = (V[s] & ~BIT(SLOT_OF(h2))) | BIT(h2); N[s] = N[s] & ~BIT(h2); ci[s] = h1 + 1
+#ifdef DEMOTIONS
+		:: h2 >= DEMOTE(0) && h2 <= DEMOTE(4) -> h2 = h2 - 18; V[s] = V[s] & ~BIT(h2); N[s] = N[s] | BIT(h2); ci[s] = h1 + 1
+		:: h2 >= ADDV(0) && h2 <= ADDV(2) -> h2 = h2 - 23; V[s] = V[s] | BIT(h2); N[s] = N[s] & ~BIT(h2); ci[s] = h1 + 1
+		:: h2 >= ALONE(0) && h2 <= ALONE(4) -> h2 = h2 - 26; N[s] = (N[s] | V[s]) & ~BIT(h2); V[s] = BIT(h2); ci[s] = h1 + 1
+#endif
 		:: else
 		fi;
 		h1++
@@ -567,6 +596,117 @@ inline proceed(l)
 	fi
 }
 
+#ifdef DEMOTIONS
+/* Leader l demotes voter f, which stops or is silent. The host decides both, so any voter can be next. */
+inline demote(l, f)
+{
+	demotions--;
+#ifdef M_TWO_DEMOTIONS
+	append(l, ALONE(l))
+#else
+	append(l, DEMOTE(f))	/* rule: one voter at a time */
+#endif
+}
+
+/* Nonvoter f asks leader l for its vote. If it holds its slot, the last step of an admission follows. */
+inline recall(l, f)
+{
+	h7 = SLOT_OF(f); holder(l, commit[l]);
+	if
+	:: h3 == f ->
+		promotions--; aj[l] = f; ast[l] = removing; apv[l] = ci[l]; adone[l] = 1;
+#ifndef M_RECALL_BESIDE_OLD_BOOT	/* rule: superseded members are removed first, since f may never have voted */
+		superseded(l); arm[l] = h5
+#endif
+	:: else
+	fi
+}
+
+/* A leader replicates its last entry during its own fsync. Until that entry is committed, its disk may lack it. */
+#define SYNCED(s) (lead[s] && commit[s] < size[s] -> size[s] - 1 : size[s])
+#define SYNCEDTERM(s) TERM(log[s].e[SYNCED(s) - 1])
+#ifdef M_LONGEST_IS_NEWEST
+#define COVERS(n, s) (size[n] >= SYNCED(s))
+#else
+#define COVERS(n, s) (LASTTERM(n) > SYNCEDTERM(s) || (LASTTERM(n) == SYNCEDTERM(s) && size[n] >= SYNCED(s)))	/* rule: as in an election */
+#endif
+#ifdef M_HALF_OF_THE_DISKS
+#define ENOUGH(have, of) (2 * POP(have) >= POP(of))
+#else
+#define ENOUGH(have, of) (2 * POP(have) > POP(of))	/* rule: a majority */
+#endif
+#ifdef LOSSES_ONLY
+#define MATTERS(x) (WHAT(x) == WRITE)
+#else
+#define MATTERS(x) true
+#endif
+
+/* h6 = the servers whose disks count if the newest history is that of n. */
+inline counted(n)
+{
+#ifdef M_RESTORE_COUNTS_SLOTS
+	h6 = 0; h7 = 0;
+	do
+	:: h7 < NS && HAS(VOTERS0, h7) -> holder(n, size[n]); h6 = h6 | BIT(h3); h7++
+	:: else -> break
+	od
+#else
+#ifdef M_RESTORE_BY_EARLIER_VOTERS	/* those of the last configuration that is certainly committed */
+	h7 = size[n]; size[n] = (ci[n] > 0 -> ci[n] - 1 : 0); configure(n); h6 = V[n];
+	size[n] = h7; configure(n)
+#else
+	h6 = V[n]	/* rule: the voters of its last configuration, committed or not */
+#endif
+#endif
+}
+
+/* All servers end now, and any subset of their disks is restored. A further disk that is not the newest can only help
+   to report no loss. So it is enough to try each server h4 as the newest, with all the disks h5 that are no newer. */
+inline restore()
+{
+	h4 = 0;
+	do
+	:: h4 < NS ->
+		h8 = h4; counted(h8); h4 = h8;	/* holder uses h4 */
+		h5 = 0; h7 = 0;
+		do
+		:: h7 < NS ->
+			if
+			:: size[h7] > 0 && COVERS(h4, h7) -> h5 = h5 | BIT(h7)
+			:: else
+			fi;
+			h7++
+		:: else -> break
+		od;
+		h7 = h5 & h6;
+		if
+		:: size[h4] > 0 && ENOUGH(h7, h6) ->
+#ifdef RESTORED
+			if
+			:: RESTORED -> unreachable = false; assert(unreachable)
+			:: else
+			fi;
+#endif
+			h1 = 0;
+			do
+			:: h1 < glen ->
+				if
+				:: MATTERS(G[h1]) && log[h4].e[h1] != G[h1] ->
+					printf("the disks %d report no loss, but %d lacks entry %d\n", h5, h4, h1 + 1);
+					no_silent_loss = false; assert(no_silent_loss)
+				:: else
+				fi;
+				h1++
+			:: else -> break
+			od
+		:: else
+		fi;
+		h4++
+	:: else -> break
+	od
+}
+#endif
+
 /* Consensus state of server s is gone: what a process that ends leaves in memory. */
 inline forget(s)
 {
@@ -785,6 +925,38 @@ active proctype world()
 			l = 0; f = 0
 		}
 	   }
+#endif
+
+#ifdef DEMOTIONS
+	/* leader l demotes f, or f asks for its vote */
+	:: atomic {
+		demotions > 0 || promotions > 0 ->
+		do
+		:: l < NS - 1 -> l++
+		:: lead[l] -> break
+		:: l == NS - 1 && !lead[l] -> break
+		od;
+		do
+		:: f < NS - 1 -> f++
+		:: break
+		od;
+		skip;
+		d_step {
+			if
+			:: lead[l] && l != f && STABLE(l) && size[l] < MAXL ->
+				if
+				:: demotions > 0 && HAS(V[l] & LEAVERS, f) -> demote(l, f)
+				:: promotions > 0 && HAS(N[l], f) && ast[l] == idle -> recall(l, f)
+				:: else
+				fi
+			:: else
+			fi;
+			l = 0; f = 0
+		}
+	   }
+#ifndef NO_RESTORE	/* to see what else breaks */
+	:: d_step { restore(); skip }
+#endif
 #endif
 
 #ifdef FOLLOWER_READS
