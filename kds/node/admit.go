@@ -35,6 +35,7 @@ type admissions struct {
 	slots        *slots
 	machineMoves *machineMoves
 	waiting      waitingBoots
+	stopping     *stoppingBoots
 	fence        *recoveryFence
 	configLock   contextLock // allows one change of the configuration at a time; never held while waiting for a joiner
 	queue        admissionQueue
@@ -304,6 +305,9 @@ func (a *admissions) promoteToVoter(ctx context.Context, member state.Member, po
 	// one peer's answer as final.
 	if !a.holdsSlot(member) {
 		return errSuperseded
+	}
+	if a.stopping.has(member.ServerID) {
+		return &frame.Refusal{Retry: true, Text: "this boot is stopping, so it gets no vote"}
 	}
 	if a.replica.view().NodePolicy != policyVersion { // the new policy may refuse the joiner's code
 		return &frame.Refusal{Retry: true, Text: "the node policy has changed during the admission; try again"}

@@ -56,7 +56,7 @@ func (n *Node) startMember(m *membership) {
 	ctx := n.life.ctx
 	work := &n.life.work
 	l := ratls.NewListener(n.listeners.peer.startServing(), &ratls.Config{
-		Protocols: []string{protocolJoin, protocolRaft, protocolRecover},
+		Protocols: []string{protocolJoin, protocolRaft, protocolVote, protocolRecover},
 		ClusterID: m.clusterID,
 		Epoch:     m.Epoch,
 		Key:       n.boot.key,
@@ -119,7 +119,7 @@ func (n *Node) newStore(m *membership, key, markKey secret.Key) (*raftstore.Stor
 	return store, nil
 }
 
-// servePeers accepts join/1, recover/1 and raft/1 until the listener closes.
+// servePeers accepts the channels of peers until the listener closes.
 func (n *Node) servePeers(l net.Listener) error {
 	for {
 		conn, err := l.Accept()
@@ -141,6 +141,8 @@ func (n *Node) servePeer(c *ratls.Conn) {
 	switch c.Peer().Protocol {
 	case protocolRaft:
 		n.peers.serveRaft(c)
+	case protocolVote:
+		n.demotions.serveVote(c)
 	case protocolJoin:
 		n.admissions.serveJoin(c)
 	case protocolRecover:

@@ -25,21 +25,7 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 		s, clock := newSite(t), &offsetClock{}
 		nodes := slices.Clone(s.startNodes("a", "b", "c"))
 		approverClient := s.newAppClient(nodes[0].APIAddr())
-		id := s.createShopPolicy(approverClient)
-		p, err := approverClient.Policy(t.Context(), id.String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		code, _, _ := strings.Cut(strings.TrimPrefix(appImage.Constraint(), "C:"), " ")
-		text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, After: p.Last,
-			Expires: time.Now().AddDate(0, 0, 1).Format(time.DateOnly), Document: &govern.Document{Policy: "acme/shop", Certificates: &govern.Certificates{Lifetime: "10m"},
-				Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: code}}}, Approvers: govern.Approvers{Threshold: 1, Keys: []string{secretWriter.Text()}}}}).Marshal()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := approverClient.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)}); err != nil {
-			t.Fatal(err)
-		}
+		id := s.createCertificatePolicy(approverClient)
 		key, err := ecdsa.GenerateKey(elliptic.P256(), nil)
 		if err != nil {
 			t.Fatal(err)
@@ -91,4 +77,26 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 			t.Errorf("five certificates of ten minutes, beside two healthy nodes, had this much time left: %v, want all to be valid", got)
 		}
 	})
+}
+
+// createCertificatePolicy creates a policy under which the test app gets certificates for ten minutes.
+func (s *site) createCertificatePolicy(approverClient *client.Client) api.ID {
+	t := s.t
+	t.Helper()
+	id := s.createShopPolicy(approverClient)
+	p, err := approverClient.Policy(t.Context(), id.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	code, _, _ := strings.Cut(strings.TrimPrefix(appImage.Constraint(), "C:"), " ")
+	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, After: p.Last,
+		Expires: time.Now().AddDate(0, 0, 1).Format(time.DateOnly), Document: &govern.Document{Policy: "acme/shop", Certificates: &govern.Certificates{Lifetime: "10m"},
+			Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: code}}}, Approvers: govern.Approvers{Threshold: 1, Keys: []string{secretWriter.Text()}}}}).Marshal()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := approverClient.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)}); err != nil {
+		t.Fatal(err)
+	}
+	return id
 }

@@ -18,8 +18,8 @@ import (
 )
 
 // A boot is one run of a node's process, and has its own server id. Its slot is the node's stable name, and its incarnation
-// counts the boots of that slot. The roots are the cluster's root secrets. Peers speak three protocols: raft/1 between
-// members, and join/1 and recover/1 for boots that ask for the roots.
+// counts the boots of that slot. The roots are the cluster's root secrets. Peers speak four protocols: raft/1 and vote/1
+// between members, and join/1 and recover/1 for boots that ask for the roots.
 
 var (
 	// ErrNotMember means that a peer is not, or no longer, a member of the cluster.
@@ -166,7 +166,7 @@ func (g *gate) verifyInbound(ctx context.Context, hello ratls.Hello, ev ratls.Ev
 	if m == nil {
 		return nil, errNotJoined
 	}
-	if hello.Protocol == protocolRaft {
+	if hello.Protocol == protocolRaft || hello.Protocol == protocolVote {
 		st, err := g.checkRaftStatement(m, hello.PeerKey, ev.Attachment)
 		if err != nil {
 			return nil, err

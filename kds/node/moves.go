@@ -24,6 +24,7 @@ type machineMoves struct {
 	cfg      *Config
 	replica  *replica
 	peers    *peers
+	stopping *stoppingBoots
 	moveLock contextLock // held from beginMove to endMove
 	tune     *tuning
 }
@@ -155,9 +156,12 @@ func isVoter(members []raftstore.Member, id raftstore.ServerID) bool {
 }
 
 // answeredRecently reports whether a boot has answered this leader within tune.moveSilence. It is always true for the leader
-// itself.
+// itself. It is false for another boot that has announced its stop, so that its successor need not wait for the silence.
 func (m *machineMoves) answeredRecently(boot state.Member) bool {
-	return boot.ServerID == m.replica.id || m.replica.store.Load().Answering(m.tune.moveSilence)[boot.ServerID]
+	if boot.ServerID == m.replica.id {
+		return true
+	}
+	return !m.stopping.has(boot.ServerID) && m.replica.store.Load().Answering(m.tune.moveSilence)[boot.ServerID]
 }
 
 // isSilent reports whether a boot has not answered this leader recently, and also does not answer on a new channel.

@@ -95,7 +95,9 @@ type Node struct {
 	sweeper         *sweeper
 	admissions      *admissions
 	reconciler      *reconciler
+	demotions       *demotions
 	rollout         *rollout
+	ownVote         *ownVote
 	departure       *departure
 	epochEnd        *epochEnd
 	survivorServer  *survivorServer
@@ -211,8 +213,9 @@ func (n *Node) assembleParts(verifier *attest.Verifier) error {
 	wakeReconciler := newWakeup()
 	fence := newFence()
 	n.assemblePeerParts(judge, wakeSweeper, wakeReconciler)
-	n.assembleBootParts(fence)
-	n.assembleLeaderParts(fence, wakeReconciler)
+	stopping := &stoppingBoots{replica: n.replica, ids: map[raftstore.ServerID]bool{}}
+	n.assembleBootParts(fence, stopping)
+	n.assembleLeaderParts(fence, stopping, wakeReconciler)
 	n.assembleStorageParts(fence, wakeSweeper, wakeReconciler)
 	return nil
 }
@@ -259,7 +262,7 @@ func (n *Node) assemblePeerParts(judge *evidence.Judge, wakeSweeper, wakeReconci
 }
 
 // assembleBootParts creates the components with which this boot joins the cluster, and later leaves it or stops.
-func (n *Node) assembleBootParts(fence *recoveryFence) {
+func (n *Node) assembleBootParts(fence *recoveryFence, stopping *stoppingBoots) {
 	n.joiner = &joiner{
 		cfg:          &n.cfg,
 		listeners:    n.listeners,
@@ -271,6 +274,7 @@ func (n *Node) assembleBootParts(fence *recoveryFence) {
 		tune:         n.tune,
 		log:          n.log,
 	}
+	n.ownVote = &ownVote{replica: n.replica, peers: n.peers, stopping: stopping, log: n.log}
 	n.departure = &departure{
 		replica:  n.replica,
 		checks:   n.gate.checks,
@@ -294,7 +298,7 @@ func (n *Node) assembleBootParts(fence *recoveryFence) {
 }
 
 // assembleLeaderParts creates the components that change the membership and the node policy while this node is the leader.
-func (n *Node) assembleLeaderParts(fence *recoveryFence, wakeReconciler wakeup) {
+func (n *Node) assembleLeaderParts(fence *recoveryFence, stopping *stoppingBoots, wakeReconciler wakeup) {
 	configLock := newContextLock()
 	slots := &slots{life: n.life, replica: n.replica, peers: n.peers, clock: time.Now, tune: n.tune, metrics: n.metrics, log: n.log}
 	n.admissions = &admissions{
@@ -303,11 +307,22 @@ func (n *Node) assembleLeaderParts(fence *recoveryFence, wakeReconciler wakeup) 
 		gate:         n.gate,
 		peers:        n.peers,
 		slots:        slots,
-		machineMoves: &machineMoves{cfg: &n.cfg, replica: n.replica, peers: n.peers, moveLock: newContextLock(), tune: n.tune},
+		machineMoves: &machineMoves{cfg: &n.cfg, replica: n.replica, peers: n.peers, stopping: stopping, moveLock: newContextLock(), tune: n.tune},
+		stopping:     stopping,
 		fence:        fence,
 		configLock:   configLock,
 		metrics:      n.metrics,
 		log:          n.log,
+	}
+	n.demotions = &demotions{
+		life:       n.life,
+		replica:    n.replica,
+		checks:     n.gate.checks,
+		departure:  n.departure,
+		admissions: n.admissions,
+		stopping:   stopping,
+		configLock: configLock,
+		log:        n.log,
 	}
 	n.reconciler = &reconciler{
 		replica:     n.replica,

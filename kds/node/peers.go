@@ -29,6 +29,16 @@ var _ raftstore.Dialer = (*peers)(nil)
 
 // Dial opens a raft/1 channel. It fails unless the server at addr has the given id.
 func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (net.Conn, error) {
+	c, err := p.openChannel(ctx, protocolRaft, id, addr)
+	if err != nil {
+		return nil, err
+	}
+	p.clocks.recordClock(id, c.Peer().Clock)
+	return p.channels.trackChannel(id, c, p.tune.channelAge), nil
+}
+
+// openChannel opens a channel on which both ends prove their membership.
+func (p *peers) openChannel(ctx context.Context, protocol string, id raftstore.ServerID, addr string) (*ratls.Conn, error) {
 	m := p.replica.member.Load()
 	if m == nil {
 		return nil, errNotJoined
@@ -39,8 +49,8 @@ func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (n
 	if err != nil {
 		return nil, err
 	}
-	c, err := ratls.Client(ctx, conn, &ratls.Config{
-		Protocols: []string{protocolRaft},
+	return ratls.Client(ctx, conn, &ratls.Config{
+		Protocols: []string{protocol},
 		ClusterID: m.clusterID,
 		Epoch:     m.Epoch,
 		Key:       p.boot.key,
@@ -50,11 +60,6 @@ func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (n
 		Clock:     p.prover.cfg.Clock,
 		Verify:    p.gate.verifyDialled,
 	})
-	if err != nil {
-		return nil, err
-	}
-	p.clocks.recordClock(id, c.Peer().Clock)
-	return p.channels.trackChannel(id, c, p.tune.channelAge), nil
 }
 
 // serveRaft passes an incoming channel to the store.

@@ -16,7 +16,10 @@ func (n *Node) Run(ctx context.Context) error {
 	if life.running.Swap(true) {
 		return fmt.Errorf("%w: a node runs once", ErrClosed)
 	}
-	stopWatchingCtx := context.AfterFunc(ctx, func() { life.cancel(nil) })
+	stopWatchingCtx := context.AfterFunc(ctx, func() {
+		n.ownVote.giveUp(life.ctx) // a joiner may just have got its vote
+		life.cancel(nil)
+	})
 	defer stopWatchingCtx()
 	defer n.teardown()
 	if life.ctx.Err() != nil {
@@ -31,12 +34,15 @@ func (n *Node) Run(ctx context.Context) error {
 	close(life.ready)
 	life.work.Go(func() { n.clock.keepCorrected(life.ctx, n.prover.quotes) })
 	life.work.Go(func() { n.rememberPeers(life.ctx) })
+	life.work.Go(func() { n.ownVote.reclaimWhenDemoted(life.ctx) })
 	n.log.Info("ready", "server", n.boot.id, "api", n.listeners.apiAddr, "peer", n.listeners.peerAddr)
 
-	// From here on, the end of ctx no longer cancels the node at once. The node first hands over leadership.
+	// From here on, the end of ctx lets the node finish its clients' requests. It does so after it has given up its vote,
+	// because the host may not wait for both.
 	stopWatchingCtx()
 	n.waitUntilStop(ctx)
 	if ctx.Err() != nil && life.ctx.Err() == nil {
+		n.ownVote.giveUp(life.ctx)
 		n.handOverLeadership()
 		n.servers.drain()
 		n.handOverLeadership() // leadership may have come back meanwhile

@@ -8,6 +8,7 @@ import (
 const (
 	protocolJoin    = "join/1"
 	protocolRaft    = "raft/1"
+	protocolVote    = "vote/1"
 	protocolRecover = "recover/1"
 	protocolApp     = "app/1"
 	protocolFrames  = "app-frames/1" // the same requests and answers in frames
@@ -69,6 +70,22 @@ type joinGrant struct {
 // joinIndex is the body of the messages target and progress, where it holds a log index. It is also the body of ack,
 // promoted and the request for the join key, where the index is 0.
 type joinIndex = frame.Index
+
+// The messages of vote/1, from feature level 19 on:
+//
+//	member → any member: stopping
+//	nonvoter → leader: reclaim
+//	the answer to both: done | refusal
+const (
+	kindStopping frame.Kind = 1
+	kindReclaim  frame.Kind = 2 // 3 is frame.Refused
+	kindDone     frame.Kind = 4
+)
+
+// voteMessage is the body of every message of vote/1.
+type voteMessage struct {
+	_ struct{} `cbor:",toarray"`
+}
 
 // RefusedError is a member's refusal to admit this node, with the member's text.
 type RefusedError struct {
