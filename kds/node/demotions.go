@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -16,8 +17,13 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// demotionSilence is how long a voter must not have answered the leader before it can be demoted without its consent.
-const demotionSilence = time.Second
+const (
+	demotionSilence = time.Second     // a voter that has not answered the leader this long may have crashed
+	witnessTimeout  = 2 * time.Second // for that voter to answer another one over a new channel
+	demotionPause   = 100 * time.Millisecond
+)
+
+var errMayBeRunning = errors.New("a voter that the leader cannot reach may still be running, so it keeps its vote")
 
 // stoppingBoots holds the boots (runs of a node's process) that have begun a clean stop. That is final for a boot.
 type stoppingBoots struct {
@@ -48,6 +54,7 @@ func (b *stoppingBoots) has(id raftstore.ServerID) bool {
 type demotions struct {
 	life       *lifecycle
 	replica    *replica
+	peers      *peers
 	checks     *memberChecks
 	departure  *departure
 	admissions *admissions
@@ -56,38 +63,43 @@ type demotions struct {
 	log        *slog.Logger
 }
 
-// serveVote answers one channel from a member. A request names no server, so it concerns only the authenticated peer.
+// serveVote answers one channel from a member. A request about a vote names no server, so it concerns only the
+// authenticated peer.
 func (d *demotions) serveVote(c *ratls.Conn) {
 	ctx, cancel := context.WithTimeout(d.life.ctx, leaveTimeout)
 	defer cancel()
 	peer := raftstore.ServerID(c.Peer().Key)
-	kind, body, err := frame.Receive(c)
+	var req voteRequest
+	err := frame.Expect(c, kindRequest, &req)
 	if err == nil {
-		err = d.handleRequest(ctx, peer, kind, body)
+		err = d.handleRequest(ctx, peer, req)
 	}
 	if err != nil {
-		d.log.Warn("vote: refused", "server", peer, "reason", err)
+		d.log.Info("vote: refused", "server", peer, "reason", err)
 		frame.Refuse(c, &frame.Refusal{Retry: true, Text: err.Error()})
 		return
 	}
-	frame.Send(c, kindDone, voteMessage{})
-	if kind == kindStopping {
+	frame.Send(c, kindAck, joinIndex{})
+	if req.Action == actionStop {
 		d.demoteWhenLeader(ctx, peer)
 	}
 }
 
-func (d *demotions) handleRequest(ctx context.Context, peer raftstore.ServerID, kind frame.Kind, body []byte) error {
-	if kind == kindReclaim {
-		if err := frame.Decode(kind, body, kindReclaim, &voteMessage{}); err != nil {
-			return err
-		}
+func (d *demotions) handleRequest(ctx context.Context, peer raftstore.ServerID, req voteRequest) error {
+	switch req {
+	case voteRequest{Action: actionStop}:
+		return d.recordStop(ctx, peer)
+	case voteRequest{Action: actionReclaim}:
 		return d.returnVote(ctx, peer)
+	case voteRequest{Action: actionWitness, Silent: req.Silent}:
+		return d.witnessSilence(ctx, req.Silent)
 	}
-	if err := frame.Decode(kind, body, kindStopping, &voteMessage{}); err != nil {
-		return err
-	}
-	d.stopping.add(peer)
-	// A promotion of the peer may be in progress. It must end before the peer concludes that it has no vote.
+	return fmt.Errorf("%w: unknown request", frame.ErrProtocol)
+}
+
+func (d *demotions) recordStop(ctx context.Context, id raftstore.ServerID) error {
+	d.stopping.add(id)
+	// A promotion of that boot may be in progress. It must end before the boot concludes that it has no vote.
 	if err := d.configLock.lock(ctx); err != nil {
 		return err
 	}
@@ -103,7 +115,7 @@ func (d *demotions) demoteWhenLeader(ctx context.Context, stopping raftstore.Ser
 		if d.mayDemote() {
 			err = d.demoteOne(ctx, stopping)
 		}
-		if pause.For(ctx, leavePoll) == nil {
+		if pause.For(ctx, demotionPause) == nil {
 			continue
 		}
 		if err != nil {
@@ -124,33 +136,78 @@ func (d *demotions) mayDemote() bool {
 // demoteOne demotes the stopping voter. If the other voters that answer would be no quorum, it demotes a silent voter
 // instead, while the stopping one still helps to commit that.
 func (d *demotions) demoteOne(ctx context.Context, stopping raftstore.ServerID) error {
-	if err := d.configLock.lock(ctx); err != nil {
-		return err
-	}
-	defer d.configLock.unlock()
 	s := d.replica.store.Load()
 	if err := s.SafeRead(ctx); err != nil {
 		return err
 	}
 	members, index := s.Members()
-	if !isVoter(members, stopping) || !d.mayDemote() {
+	if !isVoter(members, stopping) {
 		return nil
 	}
-	err := d.demote(ctx, stopping, index, "it is stopping")
-	if !errors.Is(err, raftstore.ErrNoQuorum) {
-		return err
-	}
+	voters := slices.DeleteFunc(members, func(m raftstore.Member) bool { return !m.Voter })
 	answering := s.Answering(demotionSilence)
-	silent := slices.IndexFunc(members, func(m raftstore.Member) bool {
-		return m.Voter && m.ID != d.replica.id && !answering[m.ID]
+	silent := slices.DeleteFunc(slices.Clone(voters), func(m raftstore.Member) bool {
+		return answering[m.ID] || m.ID == d.replica.id || m.ID == stopping
 	})
-	if answering == nil || silent < 0 { // nil means that this node leads no more
+	if remaining := len(voters) - 1; 2*len(silent) < remaining {
+		return d.demote(ctx, stopping, index, "it is stopping")
+	}
+	if err := d.confirmSilence(ctx, silent[0].ID, voters); err != nil {
 		return err
 	}
-	return d.demote(ctx, members[silent].ID, index, "it does not answer, and another node is stopping")
+	return d.demote(ctx, silent[0].ID, index, "it does not answer, and another node is stopping")
 }
 
+// confirmSilence returns nil if a majority of the voters cannot reach the silent one. The leader's own word is not enough:
+// its host could cut the others off at any clean stop, and would then control the only voter.
+func (d *demotions) confirmSilence(ctx context.Context, silent raftstore.ServerID, voters []raftstore.Member) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*witnessTimeout)
+	defer cancel()
+	witnesses := slices.DeleteFunc(slices.Clone(voters), func(m raftstore.Member) bool {
+		return m.ID == d.replica.id || m.ID == silent
+	})
+	answers := make(chan error, len(witnesses))
+	for _, m := range witnesses {
+		go func() {
+			answers <- d.peers.askAboutVote(ctx, m.ID, m.Address, voteRequest{Action: actionWitness, Silent: silent})
+		}()
+	}
+	confirmed := 1 // this node
+	for range witnesses {
+		if <-answers == nil {
+			confirmed++
+		}
+		if 2*confirmed > len(voters) {
+			return nil
+		}
+	}
+	return errMayBeRunning
+}
+
+// witnessSilence returns nil if this node cannot reach the member either.
+func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) error {
+	members := d.replica.members()
+	at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.ID == id })
+	if at < 0 {
+		return ErrNotMember
+	}
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	if d.peers.countAnswering(ctx, members[at:at+1]) > 0 {
+		return errMayBeRunning
+	}
+	return d.life.ctx.Err() // the end of this node fails every probe
+}
+
+// demote takes a vote, unless the configuration has changed since index.
 func (d *demotions) demote(ctx context.Context, id raftstore.ServerID, index uint64, reason string) error {
+	if err := d.configLock.lock(ctx); err != nil {
+		return err
+	}
+	defer d.configLock.unlock()
+	if !d.mayDemote() {
+		return nil
+	}
 	if _, err := d.replica.store.Load().Demote(ctx, id, index); err != nil {
 		return err
 	}

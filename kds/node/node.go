@@ -317,6 +317,7 @@ func (n *Node) assembleLeaderParts(fence *recoveryFence, stopping *stoppingBoots
 	n.demotions = &demotions{
 		life:       n.life,
 		replica:    n.replica,
+		peers:      n.peers,
 		checks:     n.gate.checks,
 		departure:  n.departure,
 		admissions: n.admissions,

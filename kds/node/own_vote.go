@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/pause"
-	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -125,7 +124,7 @@ func (v *ownVote) startNotice(ctx context.Context, to raftstore.Member) *notice 
 	go func() { // ends with ctx at the latest
 		defer close(n.ended)
 		for attempt := 1; ; attempt++ {
-			n.err = v.ask(ctx, to.ID, to.Address, kindStopping)
+			n.err = v.peers.askAboutVote(ctx, to.ID, to.Address, voteRequest{Action: actionStop})
 			if n.err == nil || attempt == noticeAttempts || pause.For(ctx, noticePause) != nil {
 				return
 			}
@@ -164,21 +163,5 @@ func (v *ownVote) reclaim(ctx context.Context) error {
 	if !ok || v.replica.isVoter() || v.stopping.has(v.replica.id) {
 		return nil
 	}
-	return v.ask(ctx, leader, addr, kindReclaim)
-}
-
-// ask sends one request of vote/1, and waits for the answer.
-func (v *ownVote) ask(ctx context.Context, id raftstore.ServerID, addr string, request frame.Kind) error {
-	dialCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	c, err := v.peers.openChannel(dialCtx, protocolVote, id, addr)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	defer context.AfterFunc(ctx, func() { c.Close() })()
-	if err := frame.Send(c, request, voteMessage{}); err != nil {
-		return err
-	}
-	return frame.Expect(c, kindDone, &voteMessage{})
+	return v.peers.askAboutVote(ctx, leader, addr, voteRequest{Action: actionReclaim})
 }

@@ -6,8 +6,10 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -15,7 +17,6 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/internal/authority"
-	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/policy"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -99,6 +100,7 @@ func TestCleanStopsKeepTheQuorum(t *testing.T) {
 			t.Parallel()
 			inFakeTime(t, func(t *testing.T) {
 				s := newSite(t)
+				dropped := s.dropConnections()
 				s.startNodes([]string{"a", "b", "c", "d", "e"}[:c.size]...)
 				key := s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
 				nodes := s.leaderFirst()
@@ -110,6 +112,9 @@ func TestCleanStopsKeepTheQuorum(t *testing.T) {
 				}
 
 				s.crash(pick(c.crashed)...)
+				for _, n := range pick(c.crashed) {
+					dropped.Store(n.PeerAddr(), true)
+				}
 				if took := s.stopAtOnce(pick(c.stopped)...); took >= leaveTimeout {
 					t.Errorf("the stop took %v", took)
 				}
@@ -117,6 +122,7 @@ func TestCleanStopsKeepTheQuorum(t *testing.T) {
 
 				// The others return, and then carry the cluster without a node that had stayed.
 				stayed := s.nodes[0]
+				dropped.Clear()
 				for _, n := range pick(slices.Concat(c.crashed, c.stopped)) {
 					s.restartNode(n, nodeImage)
 				}
@@ -166,7 +172,7 @@ func TestStopKeepsItsVoteWithoutTheSetting(t *testing.T) {
 		nodes := s.leaderFirst()
 
 		// The leader decides by its own state, whatever a peer believes.
-		if err := nodes[1].ownVote.ask(t.Context(), nodes[0].ServerID(), nodes[0].PeerAddr(), kindStopping); err != nil {
+		if err := nodes[1].peers.askAboutVote(t.Context(), nodes[0].ServerID(), nodes[0].PeerAddr(), voteRequest{Action: actionStop}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(leaveTimeout)
@@ -228,16 +234,63 @@ func TestWholeClusterStopsWithoutWaiting(t *testing.T) {
 	}
 }
 
-// The host cuts a node off while another one stops, so that the leader takes both votes.
+// droppingNetwork drops new connections to some addresses, like a firewall or a machine without power.
+type droppingNetwork struct {
+	network
+	dropped *sync.Map
+}
+
+func (d droppingNetwork) DialContext(ctx context.Context, kind, addr string) (net.Conn, error) {
+	if _, isDropped := d.dropped.Load(addr); isDropped {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return d.network.DialContext(ctx, kind, addr)
+}
+
+// dropConnections returns the set of addresses that the site's later nodes cannot dial.
+func (s *site) dropConnections() *sync.Map {
+	dropped := new(sync.Map)
+	tune := s.tune
+	s.tune = func(n *Node) {
+		if tune != nil {
+			tune(n)
+		}
+		n.cfg.network = droppingNetwork{n.cfg.network, dropped}
+	}
+	return dropped
+}
+
+// The leader's host cuts a node off while another one stops, to gain control of the only voter.
+func TestLeadersHostCannotMakeItTheOnlyVoter(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		nodes := l.leaderFirst()
+		l.net.isolateNodes(nodes[1]) // only from Raft; it still answers the stopping node
+		l.stopAtOnce(nodes[2])
+		time.Sleep(leaveTimeout)
+		if got := countVoters(nodes[0]); got != 3 || nodes[0].replica.store.Load().Read(t.Context()) == nil {
+			t.Errorf("the leader has %d voters, or reads without a quorum", got)
+		}
+
+		l.net.healPartition()
+		l.awaitLeader()
+	})
+}
+
 func TestNodeThatWasCutOffGetsItsVoteBack(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newRecoverySite(t)
+		dropped := l.dropConnections()
 		l.bootstrapCluster("a", "b", "c")
 		key := l.mustGetKey(l.newAppClient(l.apiEndpoints()...))
 		nodes := l.leaderFirst()
 		leader, cutOff := nodes[0], nodes[1]
 		l.net.isolateNodes(cutOff)
+		dropped.Store(cutOff.PeerAddr(), true)
 		l.stopAtOnce(nodes[2])
 		time.Sleep(time.Minute)
 		l.expectService(key, 1)
@@ -246,6 +299,7 @@ func TestNodeThatWasCutOffGetsItsVoteBack(t *testing.T) {
 		}
 
 		l.net.healPartition()
+		dropped.Clear()
 		waitUntil(t, "the vote returns", func() bool { return countVoters(leader) == 2 })
 		l.stopAtOnce(leader)
 		l.expectService(key, 1)
@@ -353,16 +407,11 @@ func TestNobodyTakesTheVoteOfAnother(t *testing.T) {
 		nodes := s.leaderFirst()
 		leader, member, victim := nodes[0], nodes[1], nodes[2]
 
-		c, err := member.peers.openChannel(t.Context(), protocolVote, leader.ServerID(), leader.PeerAddr())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		if err := frame.Send(c, kindStopping, []raftstore.ServerID{victim.ServerID()}); err != nil {
-			t.Fatal(err)
-		}
-		if err := frame.Expect(c, kindDone, &voteMessage{}); err == nil {
-			t.Error("the leader has accepted a notice that names another server")
+		for _, action := range []uint64{actionStop, actionWitness} {
+			req := voteRequest{Action: action, Silent: victim.ServerID()}
+			if err := member.peers.askAboutVote(t.Context(), leader.ServerID(), leader.PeerAddr(), req); err == nil {
+				t.Errorf("the leader has accepted action %d for another server, which is running", action)
+			}
 		}
 
 		// An enclave with the right code, which the cluster has not admitted.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -80,6 +81,22 @@ func (p *peers) probeServer(ctx context.Context, id raftstore.ServerID, addr str
 		c.Close()
 	}
 	return err
+}
+
+// askAboutVote sends one request of vote/1, and waits for the answer.
+func (p *peers) askAboutVote(ctx context.Context, id raftstore.ServerID, addr string, req voteRequest) error {
+	dialCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	c, err := p.openChannel(dialCtx, protocolVote, id, addr)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if err := frame.Send(c, kindRequest, req); err != nil {
+		return err
+	}
+	return frame.Expect(c, kindAck, &joinIndex{})
 }
 
 // countAnswering probes the servers concurrently, and returns how many answer. This node counts without a probe.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"github.com/claviger/claviger/kds/node/internal/frame"
+	"github.com/claviger/claviger/raftstore"
 )
 
 // The protocols of the peer listener and of the API listener.
@@ -71,21 +72,18 @@ type joinGrant struct {
 // promoted and the request for the join key, where the index is 0.
 type joinIndex = frame.Index
 
-// The messages of vote/1, from feature level 19 on:
-//
-//	member → any member: stopping
-//	nonvoter → leader: reclaim
-//	the answer to both: done | refusal
-const (
-	kindStopping frame.Kind = 1
-	kindReclaim  frame.Kind = 2 // 3 is frame.Refused
-	kindDone     frame.Kind = 4
-)
-
-// voteMessage is the body of every message of vote/1.
-type voteMessage struct {
-	_ struct{} `cbor:",toarray"`
+// voteRequest is the request of vote/1, which members speak from feature level 19 on. The answer is an ack or a refusal.
+type voteRequest struct {
+	_      struct{} `cbor:",toarray"`
+	Action uint64
+	Silent raftstore.ServerID // zero except for actionWitness
 }
+
+const (
+	actionStop    = 1 // to every member: the sender is stopping
+	actionReclaim = 2 // to the leader: the sender has caught up, and wants its vote back
+	actionWitness = 3 // from the leader: confirm that the server Silent does not answer
+)
 
 // RefusedError is a member's refusal to admit this node, with the member's text.
 type RefusedError struct {
