@@ -29,7 +29,7 @@ func CurrentFile(ctx context.Context, s *cli.Streams, v *connect.View) (*cluster
 			"Try again when the cluster has its quorum")
 	}
 	recorded := *v.Target.File
-	if err := addFolderMinimums(&recorded, v.Target.FileName); err != nil {
+	if err := AddFolderMinimums(&recorded, v.Target.FileName); err != nil {
 		return nil, err
 	}
 	if nodePolicyOf(&recorded).Newer(nodePolicy) {
@@ -81,7 +81,7 @@ func FileForBuild(s *cli.Streams, name string, given, current *clusterfile.File)
 	file := *given
 	file.Policy = ""
 	if !file.HasMinimums() {
-		if err := addFolderMinimums(&file, name); err != nil {
+		if err := AddFolderMinimums(&file, name); err != nil {
 			return nil, err
 		}
 	}
@@ -99,8 +99,8 @@ func FileForBuild(s *cli.Streams, name string, given, current *clusterfile.File)
 	return &file, nil
 }
 
-// addFolderMinimums adds what the cluster's folder records, if the path name is that of a folder's cluster file.
-func addFolderMinimums(file *clusterfile.File, name string) error {
+// AddFolderMinimums adds what the cluster's folder records, if the path name is that of a folder's cluster file.
+func AddFolderMinimums(file *clusterfile.File, name string) error {
 	if filepath.Base(name) != manageapi.ClusterFile {
 		return nil // the folder around a renamed cluster file may belong to another cluster
 	}

@@ -41,8 +41,8 @@ type applyResult struct {
 var errNeedsSignatures = errors.New("more signatures are needed")
 
 // maxRounds limits how many plans one run makes. A later round finds differences that an earlier one could not see, such
-// as the settings of a node whose old image had no management API.
-const maxRounds = 4
+// as the settings of a node whose old image had no management API, or the function hosts' minimums after an update.
+const maxRounds = 5
 
 const defaultHookTimeout = 30 * time.Minute
 
@@ -271,7 +271,7 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 	}
 	a.noticeMissingSecrets(p.view)
 	if a.afterRestore {
-		p.adviseOnOldEndpoints()
+		p.adviseOnOldClusterFiles()
 	}
 	return a.printResult("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -162,9 +161,9 @@ func (d *desiredState) configOf(m clusterspec.Machine) ([]byte, error) {
 	return nodes[slices.IndexFunc(nodes, func(n clusterspec.Node) bool { return n.Slot == m.Name })].Config, nil
 }
 
-// renderClusterFile returns cluster.json with the nodes of cluster.yaml as its endpoints. It keeps the old endpoints until
+// readClusterFile returns cluster.json with the nodes of cluster.yaml as its endpoints. It keeps the old endpoints until
 // at least one of those nodes is known to be a member, so that the file always leads to the cluster.
-func (d *desiredState) renderClusterFile(view *clusterstatus.View) ([]byte, error) {
+func (d *desiredState) readClusterFile(view *clusterstatus.View) (*clusterfile.File, error) {
 	file, err := clusterfile.Read(d.path(manageapi.ClusterFile))
 	if err != nil {
 		return nil, err
@@ -178,12 +177,33 @@ func (d *desiredState) renderClusterFile(view *clusterstatus.View) ([]byte, erro
 	if hasMember {
 		file.Endpoints = endpoints
 	}
-	raw, err := json.MarshalIndent(file, "", "  ")
-	return append(raw, '\n'), err
+	return file, nil
+}
+
+// clusterFileOf returns the cluster.json that a machine should have. That of a function host also has the minimums.
+func (d *desiredState) clusterFileOf(m clusterspec.Machine) ([]byte, error) {
+	file, err := d.readClusterFile(&clusterstatus.View{})
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case !m.Functions: // a node has its minimums in its configuration
+	case d.nodePolicy.Version > 0:
+		// The cluster goes first. The folder may lag behind it, or record a node policy that a restore has lost.
+		file.Require(d.epoch, d.nodePolicy)
+	default:
+		// A damaged record must not block a revocation. readCluster reports it afterwards.
+		_ = cluster.AddFolderMinimums(file, d.path(manageapi.ClusterFile))
+	}
+	return file.Marshal()
 }
 
 func (d *desiredState) writeEndpoints(view *clusterstatus.View) error {
-	raw, err := d.renderClusterFile(view)
+	file, err := d.readClusterFile(view)
+	if err != nil {
+		return err
+	}
+	raw, err := file.Marshal()
 	if err != nil {
 		return err
 	}
@@ -242,7 +262,7 @@ func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi
 		stage.Files[manageapi.JoinKeyFile] = key
 	}
 	if d.hasFile(manageapi.ClusterFile) {
-		stage.Files[manageapi.ClusterFile], err = d.renderClusterFile(&clusterstatus.View{})
+		stage.Files[manageapi.ClusterFile], err = d.clusterFileOf(m)
 	}
 	return stage, err
 }

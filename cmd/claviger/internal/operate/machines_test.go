@@ -72,7 +72,7 @@ func TestRestoreAtNewAddressesNamesTheFunctionHostsToReboot(t *testing.T) {
 	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	l.vms["a"].eraseDisk()
 	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["a"] = l.newVM("a2").bootDaemon().addressAt(0) })
-	l.wantOutput(0, "function host fn has started with other addresses", restoreOf("monday.zip")+asAlice+asBob)
+	l.wantOutput(0, "function host fn has started with an earlier cluster file", restoreOf("monday.zip")+asAlice+asBob)
 }
 
 func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {

@@ -34,13 +34,13 @@ func applyAfterRestore(ctx context.Context, order recovery.Apply) (snapshot stri
 	return a.result.Snapshot, false, err
 }
 
-// adviseOnOldEndpoints names the function hosts that may not find the restored cluster. A running host learns of new nodes only
-// from a node that it knows. The restore does not reboot them, because they may not become ready before the repair.
-func (p *plan) adviseOnOldEndpoints() {
+// adviseOnOldClusterFiles names the function hosts that may not reach the restored cluster, because a host reads its cluster
+// file only when it starts. The restore does not reboot them, because they may not become ready before the repair.
+func (p *plan) adviseOnOldClusterFiles() {
 	for _, m := range p.functionHosts() {
 		if m.isServing() && m.Status.Started[manageapi.ClusterFile] != m.Status.Files[manageapi.ClusterFile] {
-			p.Streams.Notice(fmt.Sprintf("WARNING: %s has started with other addresses of the nodes. "+
-				"If no node has kept its address in this restore, reboot that machine, or it will not find the cluster", m))
+			p.Streams.Notice(fmt.Sprintf("WARNING: %s has started with an earlier cluster file. Reboot that machine if no node "+
+				"has kept its address in this restore, or if its log says that it refuses the nodes' node policy", m))
 		}
 	}
 }

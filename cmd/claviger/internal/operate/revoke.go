@@ -151,10 +151,11 @@ func (a *applier) publicFiles(names ...string) (map[string][]byte, error) {
 func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage manageapi.Stage) error {
 	ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, responseTimeout))
 	defer cancel()
-	withClusterFile, err := a.publicFiles(manageapi.ClusterFile)
+	clusterFile, err := a.clusterFileOf(m.Machine)
 	if err != nil {
 		return err
 	}
+	withClusterFile := map[string][]byte{manageapi.ClusterFile: clusterFile}
 	maps.Copy(withClusterFile, stage.Files)
 	stage.Files = withClusterFile
 	return m.remote.Stage(ctx, stage)

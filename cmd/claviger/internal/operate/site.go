@@ -49,6 +49,8 @@ type site struct {
 	keys  []tls.Certificate // the first one is used to set up new machines
 	spec  *clusterspec.Spec
 	epoch uint64 // the lowest epoch to accept; 0 until the cluster has been read
+
+	nodePolicy api.NodePolicy // the one in force when the cluster was last read; zero until then
 }
 
 func (s *site) registerFlags(streams *cli.Streams, cmd *cobra.Command) {
@@ -122,10 +124,15 @@ func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err e
 	}
 	err = s.connectFlags().Look(ctx, func(ctx context.Context, v *connect.View) error {
 		view = clusterstatus.Status(ctx, v)
-		if _, err := view.Policy(v.Manifest); err != nil {
+		nodePolicy, err := view.Policy(v.Manifest)
+		if err != nil {
 			return err
 		}
-		return errors.Join(ctx.Err(), clusterspec.CheckPolicy(s.Dir, &view.Cluster))
+		if err := errors.Join(ctx.Err(), clusterspec.CheckPolicy(s.Dir, &view.Cluster)); err != nil {
+			return err
+		}
+		s.nodePolicy = nodePolicy
+		return nil
 	})
 	return view, err
 }
