@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -175,8 +174,11 @@ func AddEndpoints(t *Folder, file *clusterfile.File) error {
 		return nil
 	}
 	file.Endpoints = file.Endpoints[:min(len(file.Endpoints), clusterfile.MaxEndpoints)]
-	raw, _ := json.MarshalIndent(file, "", "  ")
-	return files.Replace(t.ClusterFile(), append(raw, '\n'))
+	raw, err := file.Marshal()
+	if err != nil {
+		return err
+	}
+	return files.Replace(t.ClusterFile(), raw)
 }
 
 // addPeers adds the nodes that are missing from this node's join list, and updates its node.yaml.
