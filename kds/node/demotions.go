@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
@@ -19,35 +17,11 @@ import (
 
 const (
 	demotionSilence = time.Second     // a voter that has not answered the leader this long may have crashed
-	witnessTimeout  = 2 * time.Second // for that voter to answer another one over a new channel
+	witnessTimeout  = 2 * time.Second // for that voter's machine to accept another voter's connection
 	demotionPause   = 100 * time.Millisecond
 )
 
 var errMayBeRunning = errors.New("a voter that the leader cannot reach may still be running, so it keeps its vote")
-
-// stoppingBoots holds the boots (runs of a node's process) that have begun a clean stop. That is final for a boot.
-type stoppingBoots struct {
-	replica *replica
-
-	mu  sync.Mutex
-	ids map[raftstore.ServerID]bool // guarded by mu
-}
-
-// add records a boot, and forgets those that have left the Raft configuration.
-func (b *stoppingBoots) add(id raftstore.ServerID) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	maps.DeleteFunc(b.ids, func(old raftstore.ServerID, _ bool) bool {
-		return old != b.replica.id && !b.replica.inConfiguration(old)
-	})
-	b.ids[id] = true
-}
-
-func (b *stoppingBoots) has(id raftstore.ServerID) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.ids[id]
-}
 
 // demotions answers vote/1. While this node is the leader, it takes the votes of stopping boots. It also returns the vote of
 // a boot that it took for crashed. ownVote is the other side.
@@ -59,6 +33,7 @@ type demotions struct {
 	departure  *departure
 	admissions *admissions
 	stopping   *stoppingBoots
+	wakeup     wakeup // a boot has announced its stop
 	configLock contextLock
 	log        *slog.Logger
 }
@@ -80,9 +55,6 @@ func (d *demotions) serveVote(c *ratls.Conn) {
 		return
 	}
 	frame.Send(c, kindAck, joinIndex{})
-	if req.Action == actionStop {
-		d.demoteWhenLeader(ctx, peer)
-	}
 }
 
 func (d *demotions) handleRequest(ctx context.Context, peer raftstore.ServerID, req voteRequest) error {
@@ -99,6 +71,7 @@ func (d *demotions) handleRequest(ctx context.Context, peer raftstore.ServerID, 
 
 func (d *demotions) recordStop(ctx context.Context, id raftstore.ServerID) error {
 	d.stopping.add(id)
+	d.wakeup.notify()
 	// A promotion of that boot may be in progress. It must end before the boot concludes that it has no vote.
 	if err := d.configLock.lock(ctx); err != nil {
 		return err
@@ -107,25 +80,45 @@ func (d *demotions) recordStop(ctx context.Context, id raftstore.ServerID) error
 	return nil
 }
 
-// demoteWhenLeader returns when the stopping boot has no vote, or when ctx ends. Every member runs it, so that a new leader
-// continues the work.
-func (d *demotions) demoteWhenLeader(ctx context.Context, stopping raftstore.ServerID) {
-	var err error
-	for isVoter(d.replica.members(), stopping) {
-		if d.mayDemote() {
-			err = d.demoteOne(ctx, stopping)
+// run demotes stopping voters until ctx ends. Every member runs it, so that a new leader continues the work.
+func (d *demotions) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.wakeup:
 		}
-		if pause.For(ctx, demotionPause) == nil {
-			continue
+		var err error
+		for d.stopping.anyMayWait() {
+			err = d.demoteAll(ctx)
+			if pause.For(ctx, demotionPause) != nil {
+				return
+			}
 		}
 		if err != nil {
-			d.log.Warn("could not take the vote of a stopping node", "server", stopping, "reason", err)
+			d.log.Warn("could not take the vote of a stopping node", "reason", err)
 		}
-		return
 	}
 }
 
-// mayDemote reports whether this node leads and will stay. That ensures that a fit voter remains.
+// demoteAll returns nil when no stopping boot has a vote, or when this node may not demote.
+func (d *demotions) demoteAll(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	for d.mayDemote() {
+		members := d.replica.members()
+		at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.Voter && d.stopping.has(m.ID) })
+		if at < 0 {
+			return nil
+		}
+		if err := d.demoteOne(ctx, members[at].ID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mayDemote reports whether this node leads and will stay, so that a voter remains.
 func (d *demotions) mayDemote() bool {
 	if !d.replica.isLeader() || d.stopping.has(d.replica.id) || d.departure.reasonToLeave() != nil {
 		return false
@@ -141,7 +134,7 @@ func (d *demotions) demoteOne(ctx context.Context, stopping raftstore.ServerID) 
 		return err
 	}
 	members, index := s.Members()
-	if !isVoter(members, stopping) {
+	if !isVoter(members, stopping) || stopping == d.replica.id { // both may have changed meanwhile
 		return nil
 	}
 	voters := slices.DeleteFunc(members, func(m raftstore.Member) bool { return !m.Voter })
@@ -184,19 +177,22 @@ func (d *demotions) confirmSilence(ctx context.Context, silent raftstore.ServerI
 	return errMayBeRunning
 }
 
-// witnessSilence returns nil if this node cannot reach the member either.
+// witnessSilence returns nil if nothing accepts a connection at the member's address. A failed handshake would not show a
+// crash: anybody can keep a listener busy, and this node refuses a running member whose TCB is outdated.
 func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) error {
 	members := d.replica.members()
 	at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.ID == id })
 	if at < 0 {
 		return ErrNotMember
 	}
-	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
-	if d.peers.countAnswering(ctx, members[at:at+1]) > 0 {
-		return errMayBeRunning
+	conn, err := d.peers.prover.cfg.dial(dialCtx, members[at].Address, witnessTimeout)
+	if err != nil {
+		return ctx.Err() // nil unless this node has cancelled the attempt
 	}
-	return d.life.ctx.Err() // the end of this node fails every probe
+	conn.Close()
+	return errMayBeRunning
 }
 
 // demote takes a vote, unless the configuration has changed since index.

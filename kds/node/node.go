@@ -213,7 +213,7 @@ func (n *Node) assembleParts(verifier *attest.Verifier) error {
 	wakeReconciler := newWakeup()
 	fence := newFence()
 	n.assemblePeerParts(judge, wakeSweeper, wakeReconciler)
-	stopping := &stoppingBoots{replica: n.replica, ids: map[raftstore.ServerID]bool{}}
+	stopping := &stoppingBoots{replica: n.replica, since: map[raftstore.ServerID]time.Time{}}
 	n.assembleBootParts(fence, stopping)
 	n.assembleLeaderParts(fence, stopping, wakeReconciler)
 	n.assembleStorageParts(fence, wakeSweeper, wakeReconciler)
@@ -274,7 +274,7 @@ func (n *Node) assembleBootParts(fence *recoveryFence, stopping *stoppingBoots) 
 		tune:         n.tune,
 		log:          n.log,
 	}
-	n.ownVote = &ownVote{replica: n.replica, peers: n.peers, stopping: stopping, log: n.log}
+	n.ownVote = &ownVote{replica: n.replica, peers: n.peers, checks: n.gate.checks, stopping: stopping, log: n.log}
 	n.departure = &departure{
 		replica:  n.replica,
 		checks:   n.gate.checks,
@@ -322,6 +322,7 @@ func (n *Node) assembleLeaderParts(fence *recoveryFence, stopping *stoppingBoots
 		departure:  n.departure,
 		admissions: n.admissions,
 		stopping:   stopping,
+		wakeup:     newWakeup(),
 		configLock: configLock,
 		log:        n.log,
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/internal/pause"
@@ -15,11 +16,8 @@ const (
 	leaveTimeout = 10 * time.Second
 	leavePoll    = 20 * time.Millisecond
 
-	// A member counts as gone after it has missed noticeAttempts notices.
-	noticeAttempts = 3
-	noticePause    = 100 * time.Millisecond
-
-	reclaimPause = time.Second // between two requests of a demoted node for its vote
+	noticePause  = 250 * time.Millisecond // between two attempts to tell a member of the stop
+	reclaimPause = time.Second            // between two requests of a demoted node for its vote
 )
 
 var errNobodyStays = errors.New("no other node answers and continues to run")
@@ -30,6 +28,7 @@ var errNobodyStays = errors.New("no other node answers and continues to run")
 type ownVote struct {
 	replica  *replica
 	peers    *peers
+	checks   *memberChecks
 	stopping *stoppingBoots
 	log      *slog.Logger
 }
@@ -47,13 +46,13 @@ func (v *ownVote) giveUp(ctx context.Context) {
 	v.stopping.add(v.replica.id)
 
 	switch err := v.awaitDemotion(ctx); {
-	case err == nil:
-		v.log.Info("this node has given up its vote")
+	case !v.replica.isVoter():
+		v.log.Info("this node stops without a vote")
 	case errors.Is(err, errNobodyStays):
 		v.log.Warn("all other nodes are stopping or do not answer, so the cluster may need a restore. " +
 			"Keep this node's disk, because it may have the only copy of the latest writes")
 	default:
-		v.log.Warn("this node stops without giving up its vote, so it counts as crashed until it returns", "reason", err)
+		v.log.Warn("this node stops without giving up its vote, so it counts as crashed until it returns. Keep its disk", "reason", err)
 	}
 }
 
@@ -63,13 +62,13 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 	s := v.replica.store.Load()
 	notices := map[raftstore.ServerID]*notice{}
 	for {
-		staying, allTold := v.tellMembers(ctx, notices)
+		staying, allTried := v.tellMembers(ctx, notices)
 		// A leader that has the notice promotes this boot no more. After a read, this boot knows of all earlier promotions.
 		leader, _, _ := s.Leader()
 		if !v.replica.isVoter() && notices[leader].hasArrived() && s.Read(ctx) == nil && !v.replica.isVoter() {
 			return nil
 		}
-		if allTold && len(staying) == 0 {
+		if allTried && len(staying) == 0 && !v.hearsStayingMember() {
 			return errNobodyStays
 		}
 		v.handOverTo(ctx, staying)
@@ -80,9 +79,9 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 }
 
 // tellMembers starts a notice for each member that has none yet. It returns the members that have received theirs and are
-// not stopping, and whether all notices have ended. A nonvoter counts too, because it may be about to get its vote.
-func (v *ownVote) tellMembers(ctx context.Context, notices map[raftstore.ServerID]*notice) (staying []raftstore.Member, allTold bool) {
-	allTold = true
+// not stopping, and whether each notice was tried. A nonvoter counts too, because it may be about to get its vote.
+func (v *ownVote) tellMembers(ctx context.Context, notices map[raftstore.ServerID]*notice) (staying []raftstore.Member, allTried bool) {
+	allTried = true
 	for _, m := range v.replica.members() {
 		isStopping := v.stopping.has(m.ID)
 		if m.ID == v.replica.id || (isStopping && !m.Voter) {
@@ -91,18 +90,34 @@ func (v *ownVote) tellMembers(ctx context.Context, notices map[raftstore.ServerI
 		if notices[m.ID] == nil {
 			notices[m.ID] = v.startNotice(ctx, m)
 		}
-		allTold = allTold && isClosed(notices[m.ID].ended)
+		allTried = allTried && isClosed(notices[m.ID].tried)
 		if notices[m.ID].hasArrived() && !isStopping {
 			staying = append(staying, m)
 		}
 	}
-	return staying, allTold
+	return staying, allTried
 }
 
-// handOverTo transfers leadership to one of the voters, if this boot leads. A stopping leader demotes nobody.
+// hearsStayingMember reports whether Raft has contact with a member that is not stopping. New connections to it may fail
+// for a moment.
+func (v *ownVote) hearsStayingMember() bool {
+	s := v.replica.store.Load()
+	if leader, _, ok := s.Leader(); ok && !v.stopping.has(leader) {
+		return true
+	}
+	for id := range s.Answering(demotionSilence) {
+		if !v.stopping.has(id) {
+			return true
+		}
+	}
+	return false
+}
+
+// handOverTo transfers leadership, if this boot leads, to one of the members that may demote it.
 func (v *ownVote) handOverTo(ctx context.Context, members []raftstore.Member) {
 	for _, m := range members {
-		if !m.Voter || !v.replica.isLeader() {
+		mayDemote := m.Voter && slotStatusOf(v.replica.view(), m.ID) == hasSlot && !v.checks.isExpelled(m.ID)
+		if !mayDemote || !v.replica.isLeader() {
 			continue
 		}
 		if err := v.replica.store.Load().TransferLeadershipTo(ctx, m.ID); err != nil {
@@ -113,21 +128,24 @@ func (v *ownVote) handOverTo(ctx context.Context, members []raftstore.Member) {
 
 // notice tells one member that this boot is stopping.
 type notice struct {
-	ended chan struct{}
-	err   error // written before ended is closed
+	tried   chan struct{} // closed after the first attempt
+	arrived atomic.Bool
 }
 
-func (n *notice) hasArrived() bool { return n != nil && isClosed(n.ended) && n.err == nil }
+func (n *notice) hasArrived() bool { return n != nil && n.arrived.Load() }
 
+// startNotice repeats the notice in the background, until it has arrived or ctx ends.
 func (v *ownVote) startNotice(ctx context.Context, to raftstore.Member) *notice {
-	n := &notice{ended: make(chan struct{})}
-	go func() { // ends with ctx at the latest
-		defer close(n.ended)
-		for attempt := 1; ; attempt++ {
-			n.err = v.peers.askAboutVote(ctx, to.ID, to.Address, voteRequest{Action: actionStop})
-			if n.err == nil || attempt == noticeAttempts || pause.For(ctx, noticePause) != nil {
-				return
-			}
+	n := &notice{tried: make(chan struct{})}
+	send := func() {
+		err := v.peers.askAboutVote(ctx, to.ID, to.Address, voteRequest{Action: actionStop})
+		n.arrived.Store(err == nil)
+	}
+	go func() {
+		send()
+		close(n.tried)
+		for !n.hasArrived() && pause.For(ctx, noticePause) == nil {
+			send()
 		}
 	}()
 	return n

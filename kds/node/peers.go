@@ -142,7 +142,7 @@ type pendingRemoval struct {
 // majority of the current voters. If a policy would expel most holders of the root secrets, the cluster keeps them, warns, and
 // waits for nodes that the policy accepts.
 func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, due []pendingRemoval, removal pendingRemoval) error {
-	if !removal.Voter {
+	if !removal.Voter && removal.lostSlot { // a nonvoter with a slot may be a demoted holder of the root secrets
 		return nil
 	}
 	var stay []raftstore.Member
