@@ -27,6 +27,15 @@ groups:
           summary: The node in slot {{ $labels.slot }} does not answer its leader
           description: Do not stop another node until it is back. Read its log with 'claviger cluster logs', or on its serial console. If its machine or process has stopped, start it again. If it is running, its memory holds the root secrets, so stop it only when 'claviger cluster may-stop {{ $labels.slot }}' says yes.
 
+      - alert: ClavigerLoneVoter
+        # The leader reports one claviger_node_member_answers for each slot, also for a node without a vote.
+        expr: claviger_node_voters == 1 and on (job, instance) count by (job, instance) (claviger_node_member_answers) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Only {{ $labels.instance }} votes, so new writes are on one disk
+          description: The other nodes have given up their votes at a clean stop, or have not joined after a restore. Do not stop this node. Start the others, and check with 'claviger cluster status' that they join. If that takes long, run 'claviger cluster snapshot'.
+
       - alert: ClavigerDown
         expr: up{job=~"claviger.*"} == 0
         for: 2m

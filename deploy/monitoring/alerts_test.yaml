@@ -50,6 +50,24 @@ tests:
           - {labels: '{alertname="ClavigerDown", instance="b:7301"}', value: 1}
           - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="b"}', value: 1}
 
+  - name: two nodes stop cleanly, and give up their votes
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_voters{job="claviger", instance="a:7301"}', values: 3x5 2x4 1x20}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="a"}', values: 1x30}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="b"}', values: 1x5 0x25}
+      - {series: 'claviger_node_member_answers{job="claviger", instance="a:7301", slot="c"}', values: 1x10 0x20}
+      - {series: 'claviger_node_voters{job="claviger-test", instance="x:7301"}', values: 1x30} # a cluster of one slot
+      - {series: 'claviger_node_member_answers{job="claviger-test", instance="x:7301", slot="x"}', values: 1x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname, slot, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="ClavigerLoneVoter", instance="a:7301"}', value: 1}
+          - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="b"}', value: 1}
+          - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="c"}', value: 1}
+
   - name: the majority is gone
     interval: 1m
     input_series:

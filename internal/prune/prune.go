@@ -79,7 +79,7 @@ func CheckSettled(c api.Cluster) error {
 	}
 	for _, m := range c.Members {
 		if !m.Voter {
-			return fmt.Errorf("the newest server of slot %s does not vote yet, so an older archive may still be needed; nothing was deleted. Wait until 'claviger cluster status' shows a voter in every slot, or remove the slot", m.Slot)
+			return fmt.Errorf("the newest server of slot %s has stopped or does not vote yet, so an older archive may still be needed; nothing was deleted. Wait until 'claviger cluster status' shows a voter in every slot, or remove the slot", m.Slot)
 		}
 	}
 	if len(c.Voters) != len(c.Members) {

@@ -24,6 +24,8 @@ type clusterMetrics struct {
 var (
 	memberAnswersDesc = prometheus.NewDesc("claviger_node_member_answers",
 		"On the leader, for each slot: 1 if its node has answered the leader in the last 5 seconds.", []string{"slot"}, nil)
+	votersDesc = prometheus.NewDesc("claviger_node_voters",
+		"On the leader: the number of servers that vote. A node that has given up its vote at a clean stop does not count.", nil, nil)
 	registersDesc = prometheus.NewDesc("claviger_node_registers",
 		"Rollback registers, by kind of owner.", []string{"owner"}, nil)
 	registersLimitDesc = prometheus.NewDesc("claviger_node_registers_limit",
@@ -50,7 +52,7 @@ var (
 func (f *clusterMetrics) Describe(out chan<- *prometheus.Desc) {
 	all := []*prometheus.Desc{
 		memberAnswersDesc, registersDesc, registersLimitDesc, releaseQuotaDesc, releaseQuotaUsedDesc, secretBytesDesc,
-		secretBytesLimitDesc, knownLevelDesc, forecastMachinesDesc, forecastRefusedDesc, forecastTimeDesc,
+		secretBytesLimitDesc, knownLevelDesc, forecastMachinesDesc, forecastRefusedDesc, forecastTimeDesc, votersDesc,
 	}
 	for _, d := range all {
 		out <- d
@@ -99,6 +101,7 @@ func (f *clusterMetrics) Collect(out chan<- prometheus.Metric) {
 		return
 	}
 	if answering := s.Answering(memberSilence); answering != nil { // nil unless this node is the leader
+		gauge(votersDesc, float64(len(replicationOf(s).Voters)))
 		for _, m := range machine.View().Members {
 			answers := 0.0
 			if m.ServerID == f.replica.id || answering[m.ServerID] {

@@ -40,5 +40,6 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterBindingsCommand(s),
 		clusterFirmwareCommand(s),
 		clusterAWSCommand(s),
+		clusterLeaveOnStopCommand(s),
 	)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -30,6 +31,9 @@ it keeps its management keys, the join key and the wrapped root secrets.` + howT
 				m, err := clusterstatus.MemberInSlot(c, args[0])
 				if err != nil {
 					return nil, nil, err
+				}
+				if connect.LoneVoter(&c) == m.Slot {
+					return nil, nil, fmt.Errorf("node %s has the only vote, so the cluster cannot continue without it; start another node first", m.Slot)
 				}
 				voters := 0
 				for _, m := range c.Members {

@@ -306,6 +306,9 @@ func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 			r.noteFailure("cluster", fmt.Errorf("the member %s does not answer, or does not vote", h.Slot))
 		}
 	}
+	if slot := r.Cluster.LoneVoter; slot != "" {
+		r.noteFailure("cluster", fmt.Errorf("only the member %s votes, so new writes are on one disk", slot))
+	}
 	hasNoLeader := r.Cluster.Majority != nil // the status describes the majority only in that case
 	if hasNoLeader {
 		return errors.New("there is no leader, so no keys are released")

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -66,9 +67,10 @@ type adminChange struct {
 	Sequence  uint64          `json:"sequence"`
 	Kind      string          `json:"kind"`
 	Body      api.AdminBody   `json:"body"`
-	Then      api.AdminBody   `json:"then,omitempty"`    // the node policy that takes effect later; see --then-remove
-	Says      []string        `json:"says"`              // description of the statement for the operator
-	Present   any             `json:"present,omitempty"` // the state before the statement
+	Then      api.AdminBody   `json:"then,omitempty"`     // the node policy that takes effect later; see --then-remove
+	Says      []string        `json:"says"`               // description of the statement for the operator
+	Warnings  []string        `json:"warnings,omitempty"` // each begins with a stable code, as for policies
+	Present   any             `json:"present,omitempty"`  // the state before the statement
 	Threshold uint64          `json:"threshold"`
 	Signed    []string        `json:"signed,omitempty"` // public keys, hex
 	File      string          `json:"file,omitempty"`
@@ -141,6 +143,9 @@ func (f *statementFlags) prepareChange(status api.Cluster, m *api.Manifest, body
 		operators: &mandate.Operators,
 		signers:   map[string]ed25519.PrivateKey{},
 		entry:     journal.Entry{Cluster: status.ClusterID, Epoch: status.Epoch, LogSize: status.LogSize, Says: says},
+	}
+	if text := connect.LoneVoterWarning(&status); text != "" {
+		ch.Warnings = append(ch.Warnings, connect.LoneVoterCode+": "+text)
 	}
 	ch.fullStatement, err = api.NewAdmin(status.ClusterID, ch.Epoch, ch.Sequence, body)
 	if err != nil {
@@ -365,12 +370,22 @@ func (ch *adminChange) write(w io.Writer) {
 		}
 		table.Add(name, "%s", line)
 	}
+	table.List("warning", WarningTexts(ch.Warnings))
 	table.List("signed by", ch.Signed)
 	if ch.Accepted != nil {
 		table.Add("accepted", "at index %d", ch.Accepted.Index)
 	}
 	fmt.Fprintln(w)
 	fmt.Fprintln(w, ch.Next)
+}
+
+// WarningTexts returns the warnings of an operator statement without their codes.
+func WarningTexts(warnings []string) (texts []string) {
+	for _, warning := range warnings {
+		_, text, _ := strings.Cut(warning, ": ")
+		texts = append(texts, text)
+	}
+	return texts
 }
 
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,

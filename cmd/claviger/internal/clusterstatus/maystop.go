@@ -26,7 +26,11 @@ func MayStopCommand(s *cli.Streams) *cobra.Command {
 		Use: "may-stop SLOT", Short: "Check whether a node can be stopped safely",
 		Long: `A node can be stopped safely if the cluster has a leader, and all other nodes are reachable, up-to-date voters that form
 a quorum. The command attests and queries each node. The leader can be stopped too, because it transfers leadership on
-SIGTERM.
+SIGTERM. A node that has stopped and given up its vote counts as unavailable.
+
+If 'claviger cluster leave-on-stop' is on, --max-unavailable 2 or more also allows a stop that is safe only because the
+node gives up its vote. That stop must be clean. The answer says so, and whether new writes will be on one disk.
+For the last voter, the answer is always no.
 
 The exit code is 0 if the node can be stopped, 1 if it cannot or the cluster is unreachable, and 2 for a usage error.
 
@@ -62,6 +66,9 @@ type Stop struct {
 	Leads    bool       `json:"leads"`
 	Away     []string   `json:"away"`             // the other slots whose nodes are unavailable
 	Survives int        `json:"survives_loss_of"` // how many more nodes may fail after the stop
+
+	NeedsCleanStop bool `json:"needs_clean_stop,omitempty"` // the quorum survives only if the node gives up its vote
+	OneDisk        bool `json:"one_disk,omitempty"`         // after the stop, only one node stores new writes
 }
 
 // stopReason is the machine-readable reason for the decision in a Stop.
@@ -158,7 +165,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	leaving := c.countLeavingVoters(m)
 	// Count the voters from the Raft configuration, or from the members if that gives more. Among the members, the node in
 	// slot counts even if it is still joining, because it may get its vote before it is stopped.
-	voters := max(len(c.Voters), len(c.Members)-len(others.joining))
+	voters := max(len(c.Voters), len(c.Members)-others.nonvoters)
 	quorum := voters/2 + 1
 
 	stop := Stop{Slot: slot, Leads: m.Leader, Away: others.unavailable(), Survives: max(0, others.healthy-quorum)}
@@ -170,6 +177,15 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 
 	// Whether the node would be admitted again matters only if the cluster has its vote now.
 	isWorkingVoter := m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() })
+	// The node can give up its vote if a quorum is working now. The leader first takes the votes of silent nodes, but
+	// not those of slow ones, on which the smaller quorum could then depend.
+	workingNow := others.healthy
+	if isWorkingVoter {
+		workingNow++
+	}
+	othersAreSettled := leaving == 0 && len(others.notReplicating) == 0 && len(others.behind) == 0
+	canLeave := c.LeaveOnStop && others.healthy > 0 && othersAreSettled && 2*workingNow > len(c.Voters)
+	mayRelyOnLeaving := canLeave && (maxUnavailable > 1 || c.HasStopped(slot))
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -180,7 +196,9 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case !slices.ContainsFunc(c.Members, isAnsweringLeader):
 		return refuse(stopNoLeader, "no leader answers; wait for an election. If this persists, the quorum is lost: do not stop any running node, and see %s",
 			connect.RecoveryPage)
-	case others.healthy < quorum:
+	case connect.LoneVoter(&c.Cluster) == slot:
+		return refuse(stopQuorum, "it is the last voter, so the cluster would need a restore%s", waitAdvice)
+	case others.healthy < quorum && !mayRelyOnLeaving:
 		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)
 	case staleDays > 0 && isWorkingVoter:
 		return refuse(stopCollateral,
@@ -192,6 +210,8 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case unavailableAfterStop <= maxUnavailable:
 		stop.May = true
 		stop.Reason = stopReady
+		stop.NeedsCleanStop = others.healthy < quorum
+		stop.OneDisk = others.healthy == 1
 		return stop, nil
 	// Too many nodes would be unavailable. The remaining cases only choose the reason.
 	case len(others.silent) > 0 || len(others.notReplicating) > 0:
@@ -206,8 +226,9 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 // otherMembers groups the slots of all members by their condition, except for the member that is to be stopped.
 type otherMembers struct {
 	healthy        int      // number of voters that answer and are up to date
+	nonvoters      int      // number of members without a vote
 	joining        []string // do not vote yet
-	silent         []string // do not answer
+	silent         []string // do not answer, with or without a vote
 	notReplicating []string // answer, but follow no leader or append no entries
 	behind         []string // have a lag that is too large or unknown
 }
@@ -215,10 +236,14 @@ type otherMembers struct {
 func (c *View) classifyOthers(slot string) otherMembers {
 	var others otherMembers
 	for i, m := range c.Members {
-		switch {
-		case m.Slot == slot:
+		if m.Slot == slot {
 			continue
-		case !m.Voter:
+		}
+		if !m.Voter {
+			others.nonvoters++
+		}
+		switch {
+		case !m.Voter && !c.HasStopped(m.Slot):
 			others.joining = append(others.joining, m.Slot)
 		case !c.Health[i].Answers:
 			others.silent = append(others.silent, m.Slot)
@@ -274,6 +299,10 @@ func (s *Stop) write(w io.Writer) {
 	switch {
 	case !s.May:
 		fmt.Fprintf(w, "no: do not stop %s: %s\n", s.Slot, s.Text)
+	case s.OneDisk:
+		fmt.Fprintf(w, "yes: %s may be stopped, but only cleanly. One voter is left, so NEW WRITES WILL BE ON ONE DISK\n", s.Slot)
+	case s.NeedsCleanStop:
+		fmt.Fprintf(w, "yes: %s may be stopped, but only cleanly, so that it gives up its vote\n", s.Slot)
 	case s.Leads:
 		fmt.Fprintf(w, "yes: %s may be stopped; it is the leader, and transfers leadership on SIGTERM. The others survive the loss of %d\n", s.Slot, s.Survives)
 	default:

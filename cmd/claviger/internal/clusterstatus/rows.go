@@ -47,6 +47,15 @@ func WriteAWS(table cli.Rows, allowed bool) {
 	}
 }
 
+// WriteLeaveOnStop prints what happens to the vote of a node that stops cleanly.
+func WriteLeaveOnStop(table cli.Rows, enabled bool) {
+	if enabled {
+		table.Add("leave-on-stop", "on: a node that stops cleanly gives up its vote")
+		return
+	}
+	table.Add("leave-on-stop", "off: a stopped node still counts for the quorum")
+}
+
 // FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. A move
 // reschedules a node to another machine with the join key. With fewer moves, the nodes of a five-node cluster could not all
 // be rescheduled once more.

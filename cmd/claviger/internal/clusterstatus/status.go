@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // View is the status of a cluster: its state as one member reports it, preferably the leader, together with the health of
@@ -27,6 +28,8 @@ type View struct {
 	Majority *bool          `json:"majority,omitempty"`
 	Survives int            `json:"survives_loss_of"` // how many of the working voters may fail before the quorum is lost
 	Health   []MemberHealth `json:"health"`           // in the order of the members
+
+	LoneVoter string `json:"lone_voter,omitempty"` // the slot of the only voter, if there are several slots
 
 	FirmwareRisk FirmwareRisk `json:"firmware_risk"`
 
@@ -45,6 +48,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 	status.Node = api.NodeReport{}
 	status.Firmware = api.FirmwareReport{}
 
+	status.LoneVoter = connect.LoneVoter(&status.Cluster)
 	status.Health = queryHealth(ctx, v, status.Members)
 	status.findStuck(ctx, v)
 	status.NextEvaluations = mergeEvaluations(status.Health)
@@ -89,6 +93,13 @@ func (c *View) countVoters() (voters, working int) {
 	quorum := voters/2 + 1
 	c.Survives = max(0, workingWithGoodDisk-quorum)
 	return voters, working
+}
+
+// HasStopped reports whether the member in a slot has joined in this epoch, and neither votes nor answers now. It has
+// usually given up its vote at a clean stop, but may also be starting.
+func (c *View) HasStopped(slot string) bool {
+	i := slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Slot == slot })
+	return i >= 0 && c.Members[i].Admitted > 0 && !c.Members[i].Voter && !c.Health[i].Answers
 }
 
 // clusterTime returns the current time for the cluster. It differs from the real time only in a simulated world.
@@ -343,6 +354,12 @@ func (c *View) Write(w io.Writer) {
 	}
 
 	c.writeVoters(table)
+	if c.LoneVoter != "" && c.Majority == nil {
+		table.Add("", "ONLY %s VOTES, so new writes are on one disk. Do not stop it, and start the other nodes", c.LoneVoter)
+	}
+	if c.Level >= state.LevelDepartures {
+		WriteLeaveOnStop(table, c.LeaveOnStop)
+	}
 	if days := c.staleCollateralDays(c.clusterTime()); days > 0 {
 		table.Add("collateral",
 			"IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)
@@ -353,7 +370,7 @@ func (c *View) Write(w io.Writer) {
 	c.FirmwareRisk.write(table)
 
 	for i, m := range c.Members {
-		writeMember(table, m)
+		writeMember(table, m, c.HasStopped(m.Slot))
 		c.Health[i].write(table, c.clusterTime())
 	}
 	for _, t := range c.Tickets {
@@ -364,15 +381,20 @@ func (c *View) Write(w io.Writer) {
 
 // writeVoters prints whether the cluster has a quorum, and how many more failures it tolerates.
 func (c *View) writeVoters(table cli.Rows) {
-	voters := 0
-	var failing []string // slots of the voters that are not working
+	voters, working := 0, 0
+	var failing []string // slots of the voters that are not working, and of the members that have stopped
 	missing := "ANSWER"  // the word after "NO" in the messages below; "VOTE" if a failing voter does answer
 	for i, m := range c.Members {
+		if c.HasStopped(m.Slot) {
+			failing = append(failing, m.Slot)
+		}
 		if !m.Voter {
 			continue
 		}
 		voters++
-		if !c.Health[i].Counts() {
+		if c.Health[i].Counts() {
+			working++
+		} else {
 			failing = append(failing, m.Slot)
 		}
 		if c.Health[i].Alone || c.Health[i].Stuck {
@@ -385,7 +407,7 @@ func (c *View) writeVoters(table cli.Rows) {
 	switch {
 	case hasLeader && len(failing) == 0:
 		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, slots, c.Survives)
-	case hasLeader && 2*len(failing) >= voters:
+	case hasLeader && 2*working <= voters:
 		table.Add("voters", "%d of %d slots. NO %s FROM %s, but there is a leader: the cluster works, but their API addresses cannot be reached from here",
 			voters, slots, missing, strings.Join(failing, ", "))
 	case hasLeader && c.Survives > 0:
@@ -404,13 +426,15 @@ func (c *View) writeVoters(table cli.Rows) {
 	}
 }
 
-func writeMember(table cli.Rows, m api.Member) {
+func writeMember(table cli.Rows, m api.Member, hasStopped bool) {
 	role := "nonvoter"
 	switch {
 	case m.Leader:
 		role = "leader"
 	case m.Voter:
 		role = "voter"
+	case hasStopped:
+		role = "stopped"
 	}
 	lag := "unknown"
 	if m.Lag != nil {

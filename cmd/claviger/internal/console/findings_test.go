@@ -243,3 +243,14 @@ func TestFewMovesLeft(t *testing.T) {
 		}
 	}
 }
+
+func TestLoneVoterComesBeforeTheNodesThatHaveLeft(t *testing.T) {
+	t.Parallel()
+	c := clusterView("bc")
+	c.Majority = nil
+	c.LoneVoter = "a"
+	all := memberFindings(c, testNow)
+	if len(all) != 3 || all[0].What != "Only node a votes, so new writes are on one disk." {
+		t.Errorf("findings = %+v, want the lone voter, and then the two silent nodes", all)
+	}
+}

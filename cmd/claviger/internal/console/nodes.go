@@ -19,6 +19,7 @@ func memberFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 	if c.Survives == 0 {
 		outlook = "The cluster works. The next loss stops it, and puts its keys at risk."
 	}
+	all = loneVoterFindings(c.LoneVoter)
 	for i, m := range c.Members {
 		all = append(all, nodeFindings(m.Slot, &c.Health[i], outlook)...)
 	}
@@ -29,6 +30,19 @@ func memberFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 		}
 	}
 	return slices.Concat(all, movesFindings(c.Moves), firmwareFindings(&c.FirmwareRisk), sharedQuotaFindings(c), clientQuotaFindings(c))
+}
+
+func loneVoterFindings(slot string) []finding {
+	if slot == "" {
+		return nil
+	}
+	return []finding{{
+		Grade:   gradeHarms,
+		What:    "Only node " + slot + " votes, so new writes are on one disk.",
+		Why:     "If it stops, the cluster needs a restore. If its disk fails too, these writes are lost.",
+		Do:      "Do not stop it. Start the other nodes, and check that they join:",
+		Command: statusCommand,
+	}}
 }
 
 // nodeFindings reports the most serious problem of one node, if any. The outlook says what a further failure would mean.

@@ -24,6 +24,7 @@ type Facts struct {
 	History     *plan.History // nil before a policy's first statement
 	Answers     plan.Options  // the signer's decisions about lost statements
 	Unconfirmed bool          // see AwaitsConfirmation
+	LoneVoter   string        // see connect.LoneVoterWarning
 	Signers     []govern.Key  // as far as they are known
 	Now         time.Time
 	Reference   string // how a printed command names the policy
@@ -71,6 +72,7 @@ func Open(ctx context.Context, v *connect.View, p *api.Policy, by Signer) (_ *Ga
 	paths := slices.Concat(journal.Paths(by.KeyFiles...), by.Journals)
 	entries, unread := journal.Statements(by.Streams, paths, v.Now.ClusterID)
 	facts := Facts{Answers: plan.Answers(entries), Signers: by.Keys, Now: v.Target.Now(), SameCluster: v.SameCluster}
+	facts.LoneVoter = connect.LoneVoterWarning(&v.Now)
 	if len(by.Keys) == 0 {
 		facts.Signers = PublicKeys(by.KeyFiles...)
 	}
@@ -200,6 +202,7 @@ func (c *check) refuse(reason error) { c.refusal = cmp.Or(c.refusal, reason) }
 func (g *Gate) Check(r Request) *Verdict {
 	c := g.newCheck(r)
 	c.warnOfMissingRecords()
+	c.warnOfLoneVoter()
 	if c.History == nil {
 		c.checkCreation()
 		return &c.Verdict
@@ -225,6 +228,7 @@ func (g *Gate) CheckSecret(st *govern.SecretStatement) *Verdict {
 		return &c.Verdict
 	}
 	c.warnOfMissingRecords()
+	c.warnOfLoneVoter()
 	if !st.Delete && slices.ContainsFunc(g.lostPlan().Steps, plan.Step.Revokes) { // the revoked build could read the value
 		c.refuse(g.journalAhead(g.Reference))
 	}
@@ -269,6 +273,12 @@ func (g *Gate) newCheck(r Request) *check {
 func (c *check) checkPolicy(id api.ID) {
 	if c.History == nil || c.History.Policy.ID != id {
 		c.refuse(&api.Problem{Code: api.CodeNotFound, Detail: fmt.Sprintf("the cluster has no policy %s", id)})
+	}
+}
+
+func (c *check) warnOfLoneVoter() {
+	if c.text != nil && c.LoneVoter != "" {
+		c.Warnings.Add(Warning{Code: WarnLoneVoter, Text: c.LoneVoter})
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 )
 
 // The codes of warnings. Scripts depend on them, so they never change. docs/reference/policies.md lists them all.
@@ -32,6 +34,7 @@ const (
 	WarnSecretValue       = "secret_value"
 	WarnNoReportData      = "no_report_data"
 	WarnNodeOutdated      = "node_outdated"
+	WarnLoneVoter         = connect.LoneVoterCode
 	WarnNotice            = "notice"
 )
 

@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
@@ -27,7 +28,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-var run = clitest.Program(Command, cluster.ReportCommand, key.Command, dev.SimCommand)
+var run = clitest.Program(Command, cluster.ReportCommand, key.Command, dev.SimCommand, repair.Command)
 
 // Command lines that apply the folder production, without and with the operators' signatures.
 const (

@@ -24,7 +24,7 @@ type statementResult struct {
 	Name                       string
 	ClusterID                  string `json:"cluster_id"`
 	Epoch, Sequence, Threshold uint64
-	Says, Signed               []string
+	Says, Signed, Warnings     []string
 	Accepted                   *api.AdminReply
 }
 
@@ -67,6 +67,9 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 		return err
 	}
 	p.printProgress("      %s", strings.Join(st.Says, "\n      "))
+	for _, text := range cluster.WarningTexts(st.Warnings) {
+		p.printProgress("      WARNING: %s", text)
+	}
 	if len(p.operatorKeys) == 0 {
 		return errNeedsSignatures
 	}

@@ -35,7 +35,7 @@ type snapshotResult struct {
 	Epoch     uint64   `json:"epoch"`
 	Nodes     []string `json:"nodes"`
 	Shares    int      `json:"shares"` // number of encrypted recovery shares
-	Quorum    bool     `json:"quorum"` // a quorum of the copies is confirmed to be up to date
+	Quorum    bool     `json:"quorum"` // the copies of a quorum of the voters are confirmed to be up to date
 
 	index uint64 // a Raft index that the newest copy reaches, unless the snapshot is incomplete
 }
@@ -142,7 +142,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
 	r.Nodes, confirmed = copyNodes(ctx, nodes, view, draft)
-	r.Quorum = 2*confirmed > len(view.Members)
+	r.Quorum = 2*confirmed > len(view.Voters)
 	if r.Quorum {
 		if err := dropShortCopies(draft, nodes, r); err != nil {
 			return nil, err
@@ -156,7 +156,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 		}
 	}
 	problems := problemsOf(nodes)
-	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
+	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Voters))
 	if len(r.Nodes) == 0 || (options.needsQuorum && !r.Quorum) || ctx.Err() != nil {
 		return nil, errors.Join(errors.New("no snapshot was written, because "+tooFew), problems, ctx.Err())
 	}
@@ -210,7 +210,7 @@ func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotR
 }
 
 // copyNodes copies each node into a subfolder of the draft directory, and records any failure in the node's problem field. It
-// returns the slots that were copied, and how many of these copies a quorum has confirmed to be up to date.
+// returns the slots that were copied, and how many of the voters' copies a quorum has confirmed to be up to date.
 func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, draft string) (slots []string, confirmed int) {
 	for _, m := range nodes {
 		err := copyNode(ctx, m, view, filepath.Join(draft, m.Name))
@@ -221,7 +221,7 @@ func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, 
 			continue
 		}
 		slots = append(slots, m.Name)
-		if err == nil {
+		if err == nil && memberOf(view, m.Name).Voter {
 			confirmed++
 		}
 	}

@@ -170,7 +170,8 @@ func (p *plan) removeNode(ctx context.Context, slot string) error {
 	}
 	healthy := 0
 	for _, m := range p.nodes {
-		if !memberOf(p.view, m.Name).Voter {
+		isDown := m.problem != nil && p.view.HasStopped(m.Name)
+		if !memberOf(p.view, m.Name).Voter && !isDown {
 			return errors.Join(fmt.Errorf("%s must join first", m), m.problem)
 		}
 		if isHealthyVoter(p.view, m.Name) {

@@ -95,7 +95,7 @@ func (p *plan) checkVoters(view *clusterstatus.View) error {
 
 func whyNoVote(view *clusterstatus.View, m *machine) string {
 	switch {
-	case !memberOf(view, m.Name).Voter:
+	case !memberOf(view, m.Name).Voter && !view.HasStopped(m.Name):
 		return "has no vote yet"
 	case !slices.Contains(view.Answering, m.Name):
 		return "does not answer at " + memberOf(view, m.Name).APIAddr

@@ -56,7 +56,7 @@ func (c circumstances) proveNothingLost(report *node.RecoveryReport, source *nod
 	// writes. An archive does not say which release has written it.
 	stoppedAsPlanned := source.Ended && source.Final
 	if !stoppedAsPlanned {
-		if err := proveQuorum(report.LastVoters(), ofNodes); err != nil {
+		if err := proveQuorum(report.LastVoters(), ofNodes, slotsOf(report, source.Epoch)); err != nil {
 			return err
 		}
 		if c.relaxedFsync {
@@ -77,8 +77,10 @@ func (c circumstances) proveNothingLost(report *node.RecoveryReport, source *nod
 // another boot in the same slot is another server.
 //
 // A torn last write was never acknowledged, but damage to the end of an archive can look the same. So torn archives
-// count only if a power cut explains everything: no voter's history is missing, and none has other damage.
-func proveQuorum(voters []api.ID, histories []node.ArchiveReport) error {
+// count only if a power cut explains everything: no voter's history is missing, and none has other damage. A lone
+// voter has no second disk to confirm that. It is trusted only in a cluster of one slot, where every power cut would
+// otherwise need a repair.
+func proveQuorum(voters []api.ID, histories []node.ArchiveReport, slots map[string]bool) error {
 	var whole, torn int
 	for _, a := range histories {
 		if !slices.Contains(voters, a.ServerID) {
@@ -92,12 +94,27 @@ func proveQuorum(voters []api.ID, histories []node.ArchiveReport) error {
 		}
 	}
 	hasQuorum := 2*whole > len(voters)
-	isPowerCut := torn > 0 && whole+torn == len(voters)
+	isLoneVoter := len(voters) == 1 && len(slots) > 1
+	isPowerCut := torn > 0 && whole+torn == len(voters) && !isLoneVoter
 	if hasQuorum || isPowerCut {
 		return nil
 	}
+	if isLoneVoter {
+		return fmt.Errorf("the last voter (server %.16s) has no whole history here, and it may have had later entries", voters[0])
+	}
 	return fmt.Errorf("only %d of %d nodes are left with a whole history, and the others may have had later entries",
 		whole, len(voters))
+}
+
+// slotsOf returns the slots that the histories of an epoch list.
+func slotsOf(report *node.RecoveryReport, epoch uint64) map[string]bool {
+	slots := map[string]bool{}
+	for _, s := range report.Servers {
+		if s.Epoch >= epoch && s.Slot != noSlot {
+			slots[s.Slot] = true
+		}
+	}
+	return slots
 }
 
 // isFromNode reports whether a usable history comes from a node's disk or memory.

@@ -78,7 +78,20 @@ func TestLossIsAssumedWithoutProof(t *testing.T) {
 		"most slots, but not the voter": {func(c *lossCase) {
 			c.report.Voters = []api.ID{c.c.ServerID}
 			c.c.Problem = "it is empty"
-		}, "only 0 of 1"},
+		}, "the last voter (server 63"},
+		"the last voter's write is torn": {func(c *lossCase) {
+			c.report.Voters = []api.ID{c.a.ServerID}
+			c.a.Torn = node.TornLastWrite
+		}, "the last voter"},
+		"a torn write in a cluster of one slot": {func(c *lossCase) {
+			c.report.Servers = c.report.Servers[:1]
+			c.report.Archives = c.report.Archives[:1]
+			c.a.Torn = node.TornLastWrite
+		}, ""},
+		"one of the last two voters, and a node that has left": {func(c *lossCase) {
+			c.report.Voters = []api.ID{c.a.ServerID, c.b.ServerID}
+			c.b.Problem = "it is empty"
+		}, "only 1 of 2"},
 		"an earlier boot of a voter's slot": {func(c *lossCase) {
 			c.report.Servers = append(c.report.Servers, node.ReportedServer{Slot: "b", ServerID: api.ID{2}, Epoch: 1})
 			c.b.Index = 10

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
@@ -19,6 +20,7 @@ func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, err
 	g, err := gate.New(gate.Facts{
 		History:     h,
 		Answers:     c.options,
+		LoneVoter:   connect.LoneVoterWarning(&c.clusterState),
 		Signers:     gate.PublicKeys(c.keys...),
 		Now:         c.cluster.Now(),
 		Reference:   c.report.reference(),

@@ -3,7 +3,7 @@
 import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, table, updateSection, withShortIDs } from './page.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
-/** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
+/** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number, admitted_index: number}} Member */
 /**
  * @typedef {object} Cluster
  * @property {string} cluster_id
@@ -15,6 +15,8 @@ import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, 
  * @property {boolean} [ended]
  * @property {boolean} [majority] Present only while the cluster has no leader. It is false if too few voters are left for a quorum.
  * @property {number} survives_loss_of
+ * @property {boolean} [leave_on_stop]
+ * @property {string} [lone_voter] The slot of the only voter, if there are several slots.
  * @property {Member[]} members
  * @property {FirmwareRisk} [firmware_risk]
  * @property {Moves} [moves]
@@ -73,6 +75,7 @@ function daysLeft(until, now) {
  * @param {Health | undefined} health
  */
 function nodeState(member, health) {
+	if (!health?.answers && !member.voter && member.admitted_index) return el('span', 'bad', 'stopped, without a vote');
 	if (!health?.answers) return el('span', 'bad', 'does not answer');
 	if (health.node?.disk) return el('span', 'bad', health.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
 	if (member.leader) return el('span', 'good', 'leader');
@@ -151,13 +154,14 @@ function clusterState(cluster, health) {
 	if (cluster.ended) return el('p', 'figure bad', 'Ended by the operators');
 	if (cluster.majority === false) return el('p', 'figure bad', 'Quorum lost');
 	if (cluster.majority || !cluster.members.some((member) => member.leader)) return el('p', 'figure bad', 'No leader');
-	return health.every(isHealthy) ? el('p', 'figure good', 'Serving') : el('p', 'figure care', 'Serving, degraded');
+	return health.every(isHealthy) && !cluster.lone_voter ? el('p', 'figure good', 'Serving') : el('p', 'figure care', 'Serving, degraded');
 }
 
 /** @param {Cluster} cluster */
 function describeFaultTolerance(cluster) {
 	if (cluster.majority !== undefined || cluster.ended) return 'No key is released.';
 	if (cluster.survives_loss_of) return `The cluster survives the loss of ${cluster.survives_loss_of}.`;
+	if (cluster.lone_voter) return `Only node ${cluster.lone_voter} votes, so new writes are on one disk.`;
 	return 'The next loss stops the cluster.';
 }
 
@@ -177,6 +181,7 @@ export async function showCluster() {
 		Name: name,
 		Epoch: String(cluster.epoch),
 		Voters: String(cluster.members.filter((member) => member.voter).length),
+		'Leave on stop': cluster.leave_on_stop ? 'on' : 'off',
 		Log: formatCount(cluster.log_size, 'entry', 'entries'),
 		Id: el('code', '', cluster.cluster_id),
 	});

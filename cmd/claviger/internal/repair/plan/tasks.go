@@ -263,7 +263,7 @@ func (h *operatorHistory) warnOfLaterStatement(lost operatorRecord) []string {
 	return nil
 }
 
-// settingName names the setting that r replaces, if that setting gives somebody access. Otherwise it returns "".
+// settingName names the setting that r replaces, if that setting affects access or durability. Otherwise it returns "".
 func (r operatorRecord) settingName() string {
 	body, err := r.Open()
 	if err != nil {
@@ -282,6 +282,8 @@ func (r operatorRecord) settingName() string {
 		return "the join key"
 	case *api.AWSSwitch:
 		return "whether AWS evidence is accepted"
+	case *api.LeaveOnStop:
+		return "whether a stopping node gives up its vote"
 	}
 	return ""
 }

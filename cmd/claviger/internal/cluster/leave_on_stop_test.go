@@ -1,0 +1,39 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+func TestOperatorsSwitchLeaveOnStop(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := newSetupFixture(t)
+	s.wantOutput(0, "", "init @production --from-nodes --operator @alice.txt --node %s", s.newMachine("a").bootDaemon())
+	s.stdin = "yes\n"
+	s.wantOutput(0, "1 nodes vote", "setup @production --key @alice.key")
+
+	const signed = onProduction + " --key @alice.key"
+	s.wantOutput(0, "on: a node that stops cleanly", "leave-on-stop"+onProduction)
+	s.wantOutput(2, "either --on or --off", "leave-on-stop"+signed)
+	s.wantOutput(2, "either --on or --off", "leave-on-stop --on --off"+signed)
+	s.wantOutput(0, "Nothing was signed", "leave-on-stop --off"+onProduction)
+	s.wantOutput(0, `"enabled":true`, "leave-on-stop --json"+onProduction)
+	s.wantOutput(0, "accepted it", "leave-on-stop --off"+signed)
+	s.wantOutput(0, "leave-on-stop   off", "status"+onProduction)
+	s.wantOutput(0, "new writes are on one disk", "leave-on-stop --on"+signed)
+	s.wantOutput(0, "leave-on-stop   on", "status"+onProduction)
+}
+
+func TestLeaveOnStopNeedsUpdatedNodes(t *testing.T) {
+	t.Parallel()
+	var f statementFlags
+	_, err := f.prepareChange(api.Cluster{Level: state.LevelDepartures - 1}, nil, &api.LeaveOnStop{Enabled: true}, nil)
+	if err == nil || !strings.Contains(err.Error(), "update all nodes first") {
+		t.Errorf("below the feature level: got %v, want advice to update", err)
+	}
+}

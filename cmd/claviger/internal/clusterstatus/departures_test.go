@@ -1,0 +1,94 @@
+package clusterstatus
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// departuresView returns a view with leave-on-stop on. Each letter is a node: a healthy voter, one that has left, crashed
+// or is stuck, or one that is joining.
+func departuresView(nodes string) *View {
+	c := healthyView(len(nodes))
+	c.Level = state.LevelDepartures
+	c.LeaveOnStop = true
+	for i, kind := range nodes {
+		m := &c.Members[i]
+		m.Admitted = 1
+		m.Voter = kind != 'l' && kind != 'j'
+		c.Health[i].Answers = kind != 'l' && kind != 'c'
+		c.Health[i].Stuck = kind == 's'
+		if !m.Voter {
+			c.Voters = slices.DeleteFunc(c.Voters, func(id api.ID) bool { return id == m.ServerID })
+		}
+	}
+	return c
+}
+
+func TestMayStopWithDepartures(t *testing.T) {
+	t.Parallel()
+	const oneDisk = "yes: %s may be stopped, but only cleanly. One voter is left, so NEW WRITES WILL BE ON ONE DISK"
+	for _, c := range []struct {
+		nodes, slot string
+		maxDown     int
+		off         bool
+		want        string // part of the answer; %s is the slot
+	}{
+		{nodes: "vvv", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others"},
+		{nodes: "vvv", slot: "b", maxDown: 2, want: "yes: b may be stopped. The others"},
+		{nodes: "vvl", slot: "b", maxDown: 1, want: "1 of 2 voters are left, and the cluster needs 2; wait for an answer from c"},
+		{nodes: "vvl", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "vvl", slot: "a", maxDown: 2, want: oneDisk},
+		{nodes: "vvl", slot: "b", maxDown: 2, off: true, want: "no:"},
+		{nodes: "vvl", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
+		{nodes: "vvc", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "vvc", slot: "b", maxDown: 2, off: true, want: "no:"},
+		{nodes: "vvs", slot: "b", maxDown: 2, want: "the disk or the network of c"},
+		{nodes: "vv", slot: "b", maxDown: 1, want: "no:"},
+		{nodes: "vv", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "v", slot: "a", maxDown: 9, want: "no:"},
+		{nodes: "vll", slot: "a", maxDown: 9, want: "it is the last voter"},
+		{nodes: "vjl", slot: "a", maxDown: 9, want: "it is the last voter"},
+		{nodes: "vll", slot: "b", maxDown: 1, want: "another node is unavailable; wait for an answer from c"},
+		{nodes: "vll", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "vcc", slot: "b", maxDown: 9, want: "no:"}, // the leader has not noticed yet
+		{nodes: "vvvvl", slot: "b", maxDown: 1, want: "another node is unavailable; wait for an answer from e"},
+		{nodes: "vvlll", slot: "b", maxDown: 3, want: "another node is unavailable"},
+		{nodes: "vvlll", slot: "b", maxDown: 4, want: oneDisk},
+		{nodes: "vvvcc", slot: "b", maxDown: 3, want: "but only cleanly, so that it gives up its vote"},
+	} {
+		view := departuresView(c.nodes)
+		view.LeaveOnStop = !c.off
+		stop, err := MayStop(view, c.slot, c.maxDown)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var answer strings.Builder
+		stop.write(&answer)
+		if !strings.Contains(answer.String(), strings.ReplaceAll(c.want, "%s", c.slot)) {
+			t.Errorf("%+v: the answer is %q", c, &answer)
+		}
+	}
+}
+
+func TestStatusShowsStoppedNodes(t *testing.T) {
+	t.Parallel()
+	for nodes, want := range map[string][]string{
+		"vvl":   {"2 of 3 slots. NO ANSWER FROM c: the next loss", "member c        stopped", "leave-on-stop   on"},
+		"vvj":   {"2 of 3 slots, which survive", "member c        nonvoter"},
+		"vvvll": {"3 of 5 slots. NO ANSWER FROM d, e: the others survive the loss of 1"},
+	} {
+		view := departuresView(nodes)
+		view.countVoters()
+		var status strings.Builder
+		view.Write(&status)
+		for _, text := range want {
+			if !strings.Contains(status.String(), text) {
+				t.Errorf("nodes %s: the status lacks %q:\n%s", nodes, text, &status)
+			}
+		}
+	}
+}

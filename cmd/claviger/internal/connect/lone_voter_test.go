@@ -1,0 +1,39 @@
+package connect
+
+import (
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Each letter is a slot: a voter, a node that has left, one from before a recovery, or one whose previous boot still votes.
+func TestLoneVoter(t *testing.T) {
+	t.Parallel()
+	for slots, want := range map[string]struct {
+		slot  string
+		warns bool
+	}{
+		"": {}, "v": {}, "vvv": {}, "vvl": {}, "vpl": {},
+		"lvl": {"b", true},
+		"vlr": {"a", true},
+		"vrr": {"a", false},
+	} {
+		var c api.Cluster
+		for i, kind := range slots {
+			m := api.Member{Slot: string(rune('a' + i)), Voter: kind == 'v'}
+			if kind != 'r' {
+				m.Admitted = 1
+			}
+			if kind == 'v' || kind == 'p' {
+				c.Voters = append(c.Voters, api.ID{byte(i)})
+			}
+			c.Members = append(c.Members, m)
+		}
+		if got := LoneVoter(&c); got != want.slot {
+			t.Errorf("slots %q: LoneVoter = %q, want %q", slots, got, want.slot)
+		}
+		if got := LoneVoterWarning(&c); (got != "") != want.warns {
+			t.Errorf("slots %q: LoneVoterWarning = %q; want a warning: %t", slots, got, want.warns)
+		}
+	}
+}
