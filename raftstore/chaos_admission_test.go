@@ -137,6 +137,12 @@ func (b *boot) runAdmissions() {
 		if !b.IsLeader() {
 			continue
 		}
+		if what, err := b.stepDeparture(); what != "" {
+			if err == nil {
+				w.stats.countEvent("departure: " + strings.TrimRight(what, " 0123456789"))
+			}
+			w.addTrace("boot %d leads and %s: %v", b.number, what, err)
+		}
 		if what, err := b.stepAdmission(); what != "" {
 			if err == nil {
 				w.stats.countEvent("admission: " + strings.Fields(what)[0])
@@ -179,12 +185,7 @@ func (b *boot) stepAdmission() (string, error) {
 		}
 		return nil
 	}
-	voters := 0
-	for _, m := range list {
-		if m.Voter {
-			voters++
-		}
-	}
+	voters := countVoters(list)
 	for slot := range w.slotCount() { // finish replacements in progress before adding nonvoters
 		id, taken := slots[slot]
 		m, old := holds[slot], oldOf(slot)
@@ -192,13 +193,19 @@ func (b *boot) stepAdmission() (string, error) {
 			continue
 		}
 		next := w.byID(id)
-		if !w.net.isReachable(b, next) || next.AppliedIndex() < at {
+		if !w.net.isReachable(b, next) || next.AppliedIndex() < at || next.leaves.Load() {
+			continue
+		}
+		if next.doomed.Load() { // a second voter that is about to fail would take the quorum from a lone one
 			continue
 		}
 		if old == nil {
 			done := w.notePlannedConfig(b, append(slices.Clone(list), Member{ID: id, Voter: true}))
 			_, err := b.AddVoter(w.stepContext(), id, next.addr, at)
 			done(err)
+			if err == nil && next.wasDemoted.Swap(false) {
+				w.stats.countEvent(eventVotesAgain)
+			}
 			return fmt.Sprintf("promotes boot %d", next.number), err
 		}
 		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // only one slot at a time may lack its voter

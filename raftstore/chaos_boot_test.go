@@ -29,6 +29,9 @@ type boot struct {
 	doomed   atomic.Bool // its disk is full, so it stops at its next write
 	hasRoots atomic.Bool // it was admitted by the cluster and has its secrets
 
+	leaves     atomic.Bool // leaders take its vote, and give it none
+	wasDemoted atomic.Bool
+
 	intended []Member  // the configuration that it is proposing; guarded by w.mu
 	until    time.Time // survivesLossOf considers intended until this time
 

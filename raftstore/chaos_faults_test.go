@@ -203,6 +203,8 @@ var faults = []fault{
 	}},
 	{"votes held over a snapshot", 2, (*chaosCluster).holdVotes},
 	{"a vote before a heartbeat", 2, (*chaosCluster).voteFirst},
+	{"clean stops", 6, (*chaosCluster).stopCleanly},
+	{"demoted while cut off", 4, (*chaosCluster).demoteCutOff},
 }
 
 func matchAll(*boot, *boot, bool) bool { return true }

@@ -59,6 +59,9 @@ func (w *chaosCluster) onAcknowledged(b *boot, index uint64, entry []byte) {
 	w.stats.acked.Add(1)
 	l := raft.Log{Term: math.MaxUint64} // the term stays at this value if the entry is already compacted
 	b.logs.GetLog(index, &l)
+	if list, _ := b.Members(); len(list) > 1 && countVoters(list) == 1 {
+		w.stats.countEvent(eventLoneWrite)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.applied[index] != sum {
@@ -68,7 +71,7 @@ func (w *chaosCluster) onAcknowledged(b *boot, index uint64, entry []byte) {
 	for _, b := range w.boots {
 		disks[b] = b.disk.durableCount()
 	}
-	w.acks = append(w.acks, ack{index, l.Term, sum, string(entry[:min(len(entry), 40)]), disks})
+	w.acks = append(w.acks, ack{index, l.Term, sum, string(entry[:min(len(entry), 40)]), disks, w.smallestQuorum(index)})
 }
 
 // checkInvariants checks all servers and archives after a round.
@@ -110,9 +113,8 @@ func (w *chaosCluster) checkProgress(b *boot) {
 func (w *chaosCluster) checkAcks(until int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	need := (w.initialSlots-1)/2 + 1 // a quorum, with one voter missing while a slot's server is replaced
 	for _, a := range w.acks[w.checkedAcks:until] {
-		if most := w.mostHolders(a); most < need {
+		if most := w.mostHolders(a); most < a.need {
 			w.addViolationLocked("the entry %q of index %d was on %d disks only when it was acknowledged", a.text, a.index, most)
 		}
 	}
@@ -300,6 +302,7 @@ func (w *chaosCluster) checkMembers(b *boot) {
 		w.addViolationLocked("boot %d differs from another in the configuration of index %d", b.number, at)
 	}
 	w.members[at] = list
+	w.endReductions(list, at)
 	if known {
 		return
 	}

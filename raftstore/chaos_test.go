@@ -184,6 +184,12 @@ func TestChaos(t *testing.T) {
 			t.Errorf("%s: only %d in %d rounds: the test has not tested", what, got, rounds)
 		}
 	}
+	// Each of these must occur in a run of at least so many rounds. A single seed may have none.
+	for what, enough := range map[string]int{eventCleanStop: 160, eventVotesAgain: 160, eventLoneWrite: 400} {
+		if stats.eventCount(what) == 0 && rounds >= enough {
+			t.Errorf("%s: none in %d rounds: the test has not tested", what, rounds)
+		}
+	}
 	if got := int(stats.acked.Load()); got < 2*rounds {
 		t.Errorf("only %d acknowledged entries in %d rounds: the test has not tested", got, rounds)
 	}

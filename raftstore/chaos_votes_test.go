@@ -158,13 +158,7 @@ func (w *chaosCluster) growCluster(leader *boot) bool {
 	}
 	return w.pollQuickly(3*time.Second, func() bool {
 		list, _ := leader.Members()
-		voters := 0
-		for _, m := range list {
-			if m.Voter {
-				voters++
-			}
-		}
-		return voters == w.slotCount()
+		return countVoters(list) == w.slotCount()
 	})
 }
 

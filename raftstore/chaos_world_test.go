@@ -105,6 +105,7 @@ type chaosCluster struct {
 	acks        []ack
 	checkedAcks int               // how many of them checkAcks has checked
 	covered     map[uint64]string // index of a snapshot: its configuration
+	reductions  []reduction
 }
 
 type ack struct {
@@ -113,6 +114,7 @@ type ack struct {
 	entry [32]byte
 	text  string
 	disks map[*boot]int // the number of durable records of each boot at that time
+	need  int           // how many disks must have it
 }
 
 func newChaosCluster(t *testing.T, seed uint64, m mutation, stats *counters) *chaosCluster {
