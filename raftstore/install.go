@@ -38,6 +38,9 @@ func (t *transport) installSnapshot(req *raft.InstallSnapshotRequest, data io.Re
 
 // appendEntries passes entries or a heartbeat to raft. A heartbeat cannot grow the log, so it needs no lock.
 func (t *transport) appendEntries(a *raft.AppendEntriesRequest) (wireReply, error) {
+	if isHeartbeat(a) { // recorded afterwards, because the wait for raft also delays the reply
+		defer t.leaderLease.recordHeartbeat(a.Term, a.PrevLogTerm == plainLeaseMark, t.lateAfter())
+	}
 	if len(a.Entries) != 0 {
 		t.appendLock.Lock()
 		defer t.appendLock.Unlock()

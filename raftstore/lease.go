@@ -74,8 +74,23 @@ func (p *heartbeatState) isResponsive(timeout time.Duration) bool {
 func (p *heartbeatState) coversLateReply(term uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return term == p.term && time.Since(p.sent) < min(leaseRounds*p.peakLatency, maxLease)
+	return term == p.term && time.Since(p.sent) < p.extendedLease()
 }
+
+// mayCoverReply reports whether coversLateReply can be true for a reply that is late by the given time.
+func (p *heartbeatState) mayCoverReply(lateAfter time.Duration) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.extendedLease() > lateAfter && time.Since(p.sent) < p.extendedLease()
+}
+
+// extendedLease returns for how long an acknowledgement covers late replies. The caller holds mu.
+func (p *heartbeatState) extendedLease() time.Duration {
+	return min(leaseRounds*p.peakLatency, maxLease)
+}
+
+// lateAfter returns the time after which the reply to a heartbeat counts as late.
+func (t *transport) lateAfter() time.Duration { return t.timeouts.Lease / 3 }
 
 // hasRecentAck reports whether the next heartbeat can be skipped. Raft's interval between heartbeats is a tenth to a fifth of the
 // timeout, and they are most of an idle cluster's work. A heartbeat is never skipped if an ackRound has begun since the last one
@@ -107,7 +122,7 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 		return nil
 	}
 
-	late := time.NewTimer(t.timeouts.Lease / 3) // a reply counts as late after a third of the lease
+	late := time.NewTimer(t.lateAfter())
 	defer late.Stop()
 	request := *args // a copy, because the request may outlive this call
 	// trySucceedEarly fills in a successful reply, and reports whether it may be returned. If not, the real reply overwrites it.
@@ -149,9 +164,12 @@ type heartbeatResult struct {
 	err  error
 }
 
-// exchangeHeartbeat sends one heartbeat, waits for the reply, and records it in p.
+// exchangeHeartbeat sends one heartbeat, waits for the reply, and records it in p. It may change args.
 func (t *transport) exchangeHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, p *heartbeatState) heartbeatResult {
 	sent := time.Now()
+	if t.hasPlainLease(p, sent) {
+		args.PrevLogTerm = plainLeaseMark
+	}
 	stamp := t.acks.currentStamp()
 	var result heartbeatResult
 	result.err = t.sendEntries(id, target, args, &result.resp)

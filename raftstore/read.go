@@ -237,9 +237,11 @@ const maxHeartbeatTriggers = 8
 // Raft skips this check in two cases: for a vote after a leadership transfer, and for a pre-vote from the leader itself. While
 // this server is a candidate, handleVote therefore makes every vote and pre-vote look like one of those. This bypasses no other
 // check.
+//
+// A follower whose leader is overdue counts as a candidate; see isLeaderOverdue.
 func (s *Store) candidateState() (leader raft.ServerAddress, ok bool) {
 	leader, _ = s.raft.LeaderWithID()
-	return leader, s.raft.State() == raft.Candidate
+	return leader, s.raft.State() == raft.Candidate || s.isLeaderOverdue()
 }
 
 // isCompacted returns the applied index, and reports whether the entry at index is applied and no longer in the log.

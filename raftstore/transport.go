@@ -38,6 +38,7 @@ type transport struct {
 	acks          *ackTracker
 	matched       matchTracker
 	backoff       pipelineBackoff
+	leaderLease   leaderLease
 	observeBatch  func(n int)               // receives the number of entries in each request; may be nil
 	lastEntriesAt atomic.Pointer[time.Time] // when entries were sent last
 	warnThrottle  logThrottle
