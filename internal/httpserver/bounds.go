@@ -82,7 +82,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 		}
 		from := sourceOf(accepted.RemoteAddr().String())
 		if (l.rateLimiter == nil || l.rateLimiter.allowSource(from)) && l.acquireSlot(from) {
-			return &limitedConn{Conn: accepted, releaseSlot: sync.OnceFunc(func() { l.releaseSlot(from) })}, nil
+			return &limitedConn{Conn: accepted, listener: l, releaseSlot: sync.OnceFunc(func() { l.releaseSlot(from) })}, nil
 		}
 		_ = accepted.Close()
 		l.logRefusal(from)
@@ -125,6 +125,13 @@ func (l *limitedListener) releaseSlot(from netip.Addr) {
 	}
 }
 
+// isCrowded reports whether more than half of a limit that applies to the source is in use.
+func (l *limitedListener) isCrowded(from netip.Addr) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.open > l.bounds.Conns/2 || l.sources[from] > l.bounds.PerSource/2
+}
+
 // logRefusal counts a refused connection, and logs a summary at most once per logInterval.
 func (l *limitedListener) logRefusal(from netip.Addr) {
 	l.mu.Lock()
@@ -148,6 +155,7 @@ const writeChunkSize = 64 << 10
 // limitedConn releases its slot in the listener when it is closed. Its writes time out if the client stops reading.
 type limitedConn struct {
 	net.Conn
+	listener    *limitedListener
 	releaseSlot func()
 	header      *headerMeter // set by Guard before the first read; may be nil
 

@@ -148,6 +148,23 @@ func (g *Guest) Exempt() {
 // Bounded reports whether the connection counts against a Room.
 func (g *Guest) Bounded() bool { return g != nil && !g.exempt.Load() }
 
+// IsCrowded reports whether more than half of a limit on connections is in use, among those that the connection counts against.
+// These are the Bounds of its listener, and its Room.
+func (g *Guest) IsCrowded() bool {
+	if g == nil {
+		return false
+	}
+	if c, ok := unwrapTLS(g.conn).(*limitedConn); ok && c.listener.isCrowded(g.source) {
+		return true
+	}
+	if !g.Bounded() {
+		return false
+	}
+	g.room.mu.Lock()
+	defer g.room.mu.Unlock()
+	return len(g.room.guests) > g.room.Conns/2
+}
+
 // Take reserves n bytes until Give is called or the connection ends. It returns false if the connection has been
 // evicted and closed.
 func (g *Guest) Take(n int) bool {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -39,6 +40,15 @@ const (
 func (cl call) needsLeader() bool {
 	return cl.path == pathKeys || cl.path == pathRegisters || cl.path == pathReadSecret
 }
+
+type visitKey struct{}
+
+// withVisit marks the requests to an address as those of a visitor, whom a crowded node sends home. See exchange.VisitHeader.
+func withVisit(ctx context.Context, address string) context.Context {
+	return context.WithValue(ctx, visitKey{}, address)
+}
+
+func isVisit(ctx context.Context, endpoint string) bool { return ctx.Value(visitKey{}) == endpoint }
 
 // callSample counts successful calls that took the same route.
 type callSample struct {
@@ -107,7 +117,8 @@ func (r *leaderRoute) endSample(now time.Time) {
 	}
 }
 
-// noteFailure leaves the leader if it is the endpoint that has failed, refused a call, or been overtaken by another node.
+// noteFailure leaves the leader if it is the endpoint that has failed, refused a call, sent the client home, or been overtaken
+// by another node.
 func (r *leaderRoute) noteFailure(endpoint string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -166,7 +177,7 @@ func (c *Client) routeCall(cl call, run func(first string) error) error {
 // client by claiming to lead. Unless the address is the current one, the node there must confirm that it leads. That request opens
 // and verifies the channel, so no call waits for the handshake.
 func (c *Client) findLeader(current string) (address string, ok bool) {
-	leader, home, ok := c.askForLeader(c.endpoints.orderForCall()[0])
+	leader, home, ok := c.askForLeader(c.ctx, c.endpoints.orderForCall()[0])
 	switch {
 	case !ok || !addressbook.Valid(leader.APIAddr):
 		return "", false
@@ -175,7 +186,7 @@ func (c *Client) findLeader(current string) (address string, ok bool) {
 	case leader.APIAddr == current:
 		return current, true
 	}
-	confirmed, answering, ok := c.askForLeader(leader.APIAddr)
+	confirmed, answering, ok := c.askForLeader(withVisit(c.ctx, leader.APIAddr), leader.APIAddr)
 	if !ok || answering != leader.ServerID || confirmed.ServerID != leader.ServerID {
 		return "", false
 	}
@@ -183,13 +194,13 @@ func (c *Client) findLeader(current string) (address string, ok bool) {
 }
 
 // askForLeader returns the leader that the node at an endpoint names, and that node's own id. It reports false unless the node
-// answers, knows a leader and has no disk problem.
-func (c *Client) askForLeader(endpoint string) (leader api.Member, answering api.ID, ok bool) {
+// answers, knows a leader, has no disk problem, and does not send the client home.
+func (c *Client) askForLeader(ctx context.Context, endpoint string) (leader api.Member, answering api.ID, ok bool) {
 	var cluster api.Cluster
 	cl := call{http.MethodGet, pathCluster, nil, &cluster, func(uint64) error { return nil }}
-	answer := c.fetchAnswer(c.ctx, endpoint, cl)
-	err := answer.decodeAndCheck(c.ctx, cl)
-	if err != nil || !hasLeader(&cluster) || cluster.Node.Disk != "" {
+	answer := c.fetchAnswer(ctx, endpoint, cl)
+	err := answer.decodeAndCheck(ctx, cl)
+	if err != nil || answer.endsVisit || !hasLeader(&cluster) || cluster.Node.Disk != "" {
 		return api.Member{}, api.ID{}, false
 	}
 	i := slices.IndexFunc(cluster.Members, func(m api.Member) bool { return m.Leader })

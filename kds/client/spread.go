@@ -62,7 +62,7 @@ func (e *endpoints) dueForFailback() []string {
 // the channel before any call uses it, so no call waits for a dead node.
 func (c *Client) failBackToFirstHealthy(endpoints []string) {
 	for _, endpoint := range endpoints {
-		if _, _, healthy := c.askForLeader(endpoint); healthy {
+		if _, _, healthy := c.askForLeader(c.ctx, endpoint); healthy {
 			c.endpoints.putFirst(endpoint)
 			return
 		}
