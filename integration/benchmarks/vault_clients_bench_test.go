@@ -39,7 +39,7 @@ func BenchmarkClientsBesideVault(b *testing.B) {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
 	v := vaulttest.Start(b, func(address string) string { return address })
-	cluster := startReleaseCluster(b)
+	cluster := startReleaseCluster(b, testcluster.New(b))
 	for _, clients := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(clients), func(b *testing.B) { cluster.compareRates(b, v, clients) })
 	}
@@ -56,8 +56,8 @@ type releaseCluster struct {
 	releases         atomic.Int64 // how many keys its clients have received
 }
 
-func startReleaseCluster(b *testing.B) *releaseCluster {
-	c := &releaseCluster{Cluster: testcluster.New(b)}
+func startReleaseCluster(b *testing.B, nodes *testcluster.Cluster) *releaseCluster {
+	c := &releaseCluster{Cluster: nodes}
 	c.leader, c.follower = startFileCluster(c.Cluster, harness.Command(b, "clavigerd-sim"))
 	c.request = createAppPolicy(c.Cluster)
 	simulated, err := sim.OpenWorld(filepath.Join(c.Dir, "world.json"))
@@ -118,21 +118,23 @@ func (c *releaseCluster) openClients(b *testing.B, n int) (calls []func() error)
 			b.Fatal(err)
 		}
 		b.Cleanup(func() { keys.Close() })
-		getKey := func() error {
-			ctx, cancel := context.WithTimeout(context.Background(), harness.Timeout)
-			defer cancel()
-			key, _, err := keys.Key(ctx, c.request)
-			if err != nil {
-				return err
-			}
-			key.Destroy()
-			c.releases.Add(1)
-			return nil
-		}
+		getKey := func() error { return c.getKey(keys) }
 		harness.Eventually(b, getKey)
 		calls = append(calls, getKey)
 	}
 	return calls
+}
+
+func (c *releaseCluster) getKey(keys *client.Client) error {
+	ctx, cancel := context.WithTimeout(context.Background(), harness.Timeout)
+	defer cancel()
+	key, _, err := keys.Key(ctx, c.request)
+	if err != nil {
+		return err
+	}
+	key.Destroy()
+	c.releases.Add(1)
+	return nil
 }
 
 // openVaultClients connects n clients to the given nodes in turn, and returns a function for each that gets one data key.
