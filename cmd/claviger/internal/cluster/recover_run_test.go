@@ -53,6 +53,7 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 	s := newSetupFixture(t)
 	a, b, c := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()
 	id := s.bootstrapCluster(a, b, c)
+	s.wantOutput(0, "accepted it", "leave-on-stop --off"+byTwo) // so that two stops end the quorum, as two crashes do
 	// The leader a stops last. Otherwise it could hand over to b, whose first entry as leader might never reach c.
 	b.Stop()
 	a.Stop()

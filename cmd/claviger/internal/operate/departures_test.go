@@ -22,9 +22,8 @@ const (
 
 // keepVotesAtStop turns leave-on-stop off. The daemons of these tests always stop cleanly, so only then does a stop affect the
 // quorum as a crash does.
-func (l *deployment) keepVotesAtStop() *deployment {
+func (l *deployment) keepVotesAtStop() {
 	l.wantOutput(0, "accepted it", "cluster leave-on-stop --off"+signedByBoth)
-	return l
 }
 
 // newLoneVoter returns a cluster in which a and b have stopped. Only c has the last key releases.

@@ -146,6 +146,7 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
+	l.keepVotesAtStop()
 	key := l.deriveKey()
 	l.cloneFolder()
 	l.vms["b"].Stop()

@@ -123,6 +123,7 @@ func TestDamagedArchiveDoesNotCountTowardsTheQuorum(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
+	l.keepVotesAtStop()
 	l.vms["c"].Stop()
 	for range 10 {
 		l.deriveKey()
@@ -146,6 +147,7 @@ func TestTornLastWritesNeedNoRepair(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
+	l.keepVotesAtStop()
 	key := l.deriveKey()
 	frame := framing.Append(nil, bytes.Repeat([]byte{7}, 900))
 	for slot, written := range map[string]int{"a": 2, "b": 500, "c": len(frame)} {

@@ -150,6 +150,7 @@ func TestRestoreFromASurvivorNeedsNoShares(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
+	l.keepVotesAtStop()
 	key := l.deriveKey()
 	for _, slot := range []string{"b", "a"} {
 		l.vms[slot].eraseDisk()

@@ -33,6 +33,7 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
+	l.keepVotesAtStop()
 	stolen := l.newKey("stolen.key")
 	l.editSpec(func(s *clusterspec.Spec) { s.Access["carol"] = clusterspec.Grant{Key: stolen, Role: "admin"} })
 	l.wantOutput(0, "grant admin to carol", apply)
@@ -155,6 +156,7 @@ func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
+	l.keepVotesAtStop()
 	l.editSpec(func(s *clusterspec.Spec) { s.TimeServers = []string{"127.0.0.1:1123"} })
 	l.wantOutput(0, "time-servers", apply)
 
@@ -212,6 +214,7 @@ func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
+	l.keepVotesAtStop()
 	l.vms["c"].Stop()
 	first, second := l.vms["b"], l.newVM("b2")
 	second.name = first.name // the same physical machine, so that it needs no ticket

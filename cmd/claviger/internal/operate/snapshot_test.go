@@ -68,7 +68,7 @@ func TestShortCopyDoesNotCountTowardsTheQuorum(t *testing.T) {
 	nodes := []*machine{newBufferingNode(t, "a", 8, 8), newBufferingNode(t, "b", 8, 7), newBufferingNode(t, "c", 8, 0)}
 	var view clusterstatus.View
 	for _, m := range nodes {
-		view.Members = append(view.Members, api.Member{Slot: m.Name, ServerID: m.Status.ServerID})
+		view.Members = append(view.Members, api.Member{Slot: m.Name, ServerID: m.Status.ServerID, Voter: true})
 	}
 	draft := t.TempDir()
 	slots, confirmed := copyNodes(t.Context(), nodes, &view, draft)

@@ -42,6 +42,7 @@ func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
+	l.keepVotesAtStop()
 	l.recoverFromSurvivor("c", "a", "b")
 
 	l.setMinEpoch(20)
@@ -62,6 +63,7 @@ func TestApplyFindsTheNewEpochAndItsSurvivor(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
+	l.keepVotesAtStop()
 	before := l.readFile("production/node-policy.json")
 	l.recoverFromSurvivor("b", "a")
 	l.writeFile("production/node-policy.json", before)
