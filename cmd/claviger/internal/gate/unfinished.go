@@ -42,7 +42,7 @@ func (c *check) checkUnfinished() {
 	for _, removal := range c.removals {
 		// Other rules report a removal that is waiting, unless an earlier step of the chain has ended it.
 		isWaiting := c.isWaiting(removal.ID) && (c.Statement == nil || c.isNext())
-		if isWaiting || !c.isUnfinished(removal, c.rights) {
+		if isWaiting || c.isOnlyUndoneNow(removal) || !c.isUnfinished(removal, c.rights) {
 			continue
 		}
 		removal.Removal = removal.Remaining(c.rights)
@@ -67,6 +67,13 @@ func (c *check) checkUnfinished() {
 			c.refuse(refusal)
 		}
 	}
+}
+
+// isOnlyUndoneNow reports whether a removal is in force until this statement undoes it, which checkReturns reports. That does
+// not apply to a repair, for which the policy in force is outdated.
+func (c *check) isOnlyUndoneNow(removal plan.Removal) bool {
+	undoes := func(right access.Right) bool { return c.undoes(right, removal) }
+	return c.Source != FromJournal && slices.ContainsFunc(c.gained, undoes) && !removal.IsIncompleteIn(c.inForce)
 }
 
 func (c *check) adviseRevocation(removal plan.Removal) string {
