@@ -19,8 +19,8 @@ import (
 // keyPlaceholder appears in a suggested command in place of a key file that is not known.
 const keyPlaceholder = "YOUR_KEY"
 
-// adviceOnSkippedSteps is for an approver who was absent from a repair. Only the others' journals have their answers.
-const adviceOnSkippedSteps = "If they find nothing to sign, they have skipped that step in their repair. " +
+// adviceOnSkippedSteps is for an approver who was absent when the others answered. Only their journals have the answers.
+const adviceOnSkippedSteps = "If they find nothing to sign, or other steps, they have skipped a lost statement that you repeat. " +
 	"Either they add --repeat with its id, or you add --skip."
 
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
@@ -187,7 +187,8 @@ func (c *command) setNextAction(sawHolders bool) {
 	case stepsRemain:
 		r.Next = "More approvers must sign. "
 		mayHaveBeenRepaired := !r.Unconfirmed && c.options.Usage != nil // a policy that is still lost has no usage
-		if mayHaveBeenRepaired && !r.Steps[done].ID.IsZero() {
+		othersMayHaveAnswered := mayHaveBeenRepaired || len(c.with) > 0
+		if othersMayHaveAnswered && !r.Steps[done].ID.IsZero() {
 			r.Next += adviceOnSkippedSteps + "\n"
 		}
 		r.Next += c.handOffAdvice(r.Steps[done].Missing)

@@ -173,3 +173,38 @@ func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
 		}
 	})
 }
+
+func TestStepNamesTheChangeThatOthersHaveSkipped(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "bad", "new")))
+		var skipped string
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.proposeCommand(twoOfThree("bad", "new")))
+			skipped = s.readPolicy().Last.String()[:idDigits]
+		})
+		s.runRepair("acme/shop --skip " + skipped + withoutBob)
+		s.loseChanges(true, func() { s.mustRun(s.proposeCommand(twoOfThree("old", "new")) + withoutBob) })
+		s.runRepair("acme/shop --out repair.json" + withoutBob)
+
+		const handOff = "repair acme/shop --with repair.json --out repair.json"
+		s.mustRun(handOff+" --key bob", "repeats the lost change with id "+skipped, adviceOnSkippedSteps)
+		s.mustRun(handOff+" --key alice --repeat "+skipped, "applied 1 of 1")
+		if s.requestKey("old", 1) != "" {
+			t.Error("the advised repair has not repeated the revocation")
+		}
+	})
+}
+
+func TestReturnIsNotCalledAnUnfinishedRevocation(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() {
+			s.proposeAndApprove(s.allowCommand("old", "new"))
+			s.proposeAndApprove(s.allowCommand("new"))
+		})
+		out := s.mustRun(s.allowCommand("old", "new")+" --key bob --json", "REVOKED build")
+		if strings.Contains(out, "NOT in force") {
+			t.Errorf("the policy lacks the build, but a warning says that it has it:\n%s", out)
+		}
+	})
+}

@@ -78,6 +78,11 @@ func describeSteps(steps []plan.Step) []stepReport {
 		if step.Note != "" {
 			says = append(says, step.Note)
 		}
+		if !slices.Equal(step.Merged, []api.ID{step.ID}) {
+			for _, id := range step.Merged {
+				says = append(says, fmt.Sprintf("repeats the lost change with id %.*s", idDigits, id))
+			}
+		}
 		ends := step.Kind == govern.MoveHolders && step.Holders == plan.LostHolders
 		if ends {
 			says = []string{"declares that EVERY workload has started and used its keys since the recovery",

@@ -18,6 +18,7 @@ import (
 type Step struct {
 	govern.Statement
 	ID       api.ID           // the hash of the lost statement that it repeats, or zero
+	Merged   []api.ID         // for a change, all lost changes that have a part in it; ID is only the last lost change
 	Before   *govern.Document // the document in force when it is applied
 	Note     string           // an additional explanation for the signer
 	Optional bool             // a question that only grants something to a confirmed policy, and needs no answer
@@ -79,7 +80,30 @@ func (h *History) Plan(o Options) *Plan {
 		})
 	}
 	p.Questions = append(questions, p.Questions...)
+	for i, step := range p.Steps {
+		if step.Kind == govern.Change {
+			p.Steps[i].Merged = h.findMergedChanges(step, o)
+		}
+	}
 	return p
+}
+
+// findMergedChanges returns the lost changes whose grants or removals a step repeats. Approvers who have answered differently
+// about one of them get different steps, and need its id to agree.
+func (h *History) findMergedChanges(step Step, o Options) (ids []api.ID) {
+	before, after := access.Of(step.Before), access.Of(step.Document)
+	for _, r := range h.records {
+		if r.Kind != govern.Change || !r.isLost() || !o.trusts(r) || o.Skip[r.id] {
+			continue
+		}
+		from, to := access.Of(r.base()), access.Of(r.Document)
+		repeatsRemoval := slices.ContainsFunc(from.Beyond(to).Beyond(after), before.Covers)
+		repeatsGrant := slices.ContainsFunc(to.Beyond(from).Beyond(before), after.Covers)
+		if repeatsRemoval || repeatsGrant {
+			ids = append(ids, r.id)
+		}
+	}
+	return ids
 }
 
 // planner builds one Plan. Its restore methods that return a bool report whether planning can go on to the next stage.
