@@ -103,7 +103,7 @@ type statement struct {
 	hash          string
 	result        policyState
 	adds, removes []right
-	byRepair      bool              // it repeats earlier decisions, and is none itself
+	byRepair      bool              // only repairs have signed it, so it repeats earlier decisions and is none itself
 	chosen        bool              // a signer of this repair has answered with --repeat
 	appliedAt     int               // by model.clock, even if that was lost; 0 if never
 	signers       map[string]string // the command with which each has signed

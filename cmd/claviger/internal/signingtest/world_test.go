@@ -245,6 +245,7 @@ func (w *world) judgeCommand(s signing) {
 			continue
 		}
 		st.signers[s.signer] = s.command
+		st.byRepair = st.byRepair && isRepair // a person can sign the same text as an abandoned repair
 		st.chosen = st.chosen || len(s.repeats) > 0
 		own.signed[st.statement] = true
 		signed = append(signed, st.statement)
