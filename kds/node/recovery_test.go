@@ -274,12 +274,12 @@ func (l *recoverySite) awaitFinals() (files []string) {
 }
 
 // A new machine can recover the cluster in a crashed node's slot, because the operators sign for that specific boot. A machine that already
-// has another slot is refused.
+// has a slot cannot take a new one.
 func TestRecoveryOnAnotherMachine(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
-		cfg := c.recoverConfig("a", c.recoveryFromDisks(c.dead))
+		cfg := c.recoverConfig("new", c.recoveryFromDisks(c.dead))
 		cfg.TEE = c.launchEnclave("machine-b", nodeImage)
 		if err := c.runRefusedNode(cfg); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "this machine has slot b") {
 			t.Errorf("a second slot for a machine: %v, want ErrRecovery with %q", err, "this machine has slot b")

@@ -68,6 +68,8 @@ func (s *slots) checkTicket(slot string, joiner, platform [32]byte) error {
 		return nil
 	case errors.Is(err, state.ErrTicket): // not final: the caller tries the join key, or lets the boot wait for a ticket
 		return &state.Rejected{Err: err}
+	case errors.Is(err, state.ErrOneSlot):
+		return &frame.Refusal{Text: err.Error() + "; start this node on a machine that has no slot, as docs/how-to/vm-migration.md describes"}
 	// After the next case, only a boot that was superseded or removed is left.
 	case !errors.Is(err, state.ErrSuperseded) && !errors.Is(err, state.ErrRemoved):
 		return &frame.Refusal{Text: err.Error()}

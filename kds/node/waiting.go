@@ -41,7 +41,10 @@ func (w *waitingBoots) stillWaiting(view state.View, now time.Time) (list []api.
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, b := range w.list {
-		admitted := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.PlatformID == b.PlatformID })
+		// After a recovery, a boot may wait on the machine of a slot that no node has joined yet.
+		admitted := slices.ContainsFunc(view.Members, func(m state.Member) bool {
+			return m.PlatformID == b.PlatformID && (m.Slot == b.Slot || m.Admitted > 0)
+		})
 		if !admitted && now.Sub(b.askedAt) <= waitingAge {
 			list = append(list, b.WaitingNode)
 		}

@@ -44,12 +44,13 @@ func (d *data) admitBoot(e *Admit, move *Move) (any, error) {
 	if alreadyAdmitted {
 		return Admitted{old}, nil
 	}
-	if err := d.checkNoOtherSlot(e); err != nil {
+	members := d.membersAfterSwap(old, e.PlatformID)
+	if err := checkNoOtherSlot(members, e); err != nil {
 		return nil, err
 	}
 
 	m := e.toMember(d.applied)
-	d.members = slices.Clone(d.members)
+	d.members = members
 	if taken {
 		m.Former = keepLast(MaxFormer, old.Former, old.ServerID)
 		d.members[at] = m
@@ -182,8 +183,8 @@ func withoutMatches[T any](list []T, matches func(T) bool) []T {
 
 // checkNoOtherSlot refuses a boot that has or had another slot, and a platform that has another slot. So a boot gets
 // only one slot in its life, and a machine counts only once in a quorum.
-func (d *data) checkNoOtherSlot(e *Admit) error {
-	for _, m := range d.members {
+func checkNoOtherSlot(members []Member, e *Admit) error {
+	for _, m := range members {
 		switch {
 		case m.Slot == e.Slot:
 			continue

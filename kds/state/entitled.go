@@ -1,14 +1,11 @@
 package state
 
-import (
-	"fmt"
-	"slices"
-)
+import "slices"
 
 // Entitled checks that a boot (one start of a node) may take a slot. The boot must not be removed or superseded, and
-// neither it nor its platform may have another slot. In addition, one of these must be true: the slot already belongs
-// to its platform, it has a ticket, it is the first node of the epoch, or an open slot is left. The join key does not
-// count here.
+// neither it nor its platform may have another slot, except as LevelSwaps allows. In addition, one of these must be true:
+// the slot already belongs to its platform, it has a ticket, it is the first node of the epoch, or an open slot is left.
+// The join key does not count here.
 //
 // An error matches ErrTicket, ErrRemoved, ErrSuperseded, ErrServerID or ErrOneSlot. A leader uses Entitled to refuse an
 // unauthorized node before it writes an entry. Apply makes the final decision, and may return a different error.
@@ -27,13 +24,11 @@ func (m *Machine) Entitled(slot string, server, platform [32]byte) error {
 	case slices.Contains(old.Former, server):
 		return ErrSuperseded
 	}
-	for _, member := range d.members {
-		if member.Slot != slot && member.PlatformID == platform {
-			return fmt.Errorf("%w: slot %s", ErrOneSlot, member.Slot)
-		}
+	if err := d.checkPlatformAvailable(slot, platform); err != nil {
+		return err
 	}
 	e := &Admit{Slot: slot, ServerID: server, PlatformID: platform}
-	if err := d.checkNoOtherSlot(e); err != nil {
+	if err := checkNoOtherSlot(d.membersAfterSwap(old, platform), e); err != nil {
 		return err
 	}
 	_, err := d.checkEntitlement(e, old)

@@ -92,8 +92,8 @@ const (
 
 	// LevelDepartures lets the operators allow a node that stops cleanly to give up its vote.
 	LevelDepartures = 19
-	// LevelFreedPlatforms lets a node join on the machine of a slot that has had no member since the last recovery.
-	LevelFreedPlatforms = 19
+	// LevelSwaps lets two slots swap their machines, if no node has joined either since the last recovery.
+	LevelSwaps = 19
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind

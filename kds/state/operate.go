@@ -145,8 +145,10 @@ func (d *data) issueTicket(t ticket) error {
 			return fmt.Errorf("%w: the boot holds slot %s", ErrServerID, m.Slot)
 		case slices.Contains(m.Former, [32]byte(t.ServerID)):
 			return ErrSuperseded
-		case m.PlatformID == t.PlatformID && m.Slot != t.Slot:
-			return fmt.Errorf("%w: slot %s", ErrOneSlot, m.Slot)
+		case m.PlatformID == t.PlatformID:
+			if err := d.checkPlatformAvailable(t.Slot, t.PlatformID); err != nil {
+				return err
+			}
 		}
 	}
 	if slices.Contains(d.removedBoots, [32]byte(t.ServerID)) {

@@ -79,7 +79,7 @@ func (d *data) assignPlatforms(list []api.SlotMachine) error {
 		d.removedPlatforms = withoutMatches(d.removedPlatforms, func(p [32]byte) bool { return p == m.PlatformID })
 	}
 	for _, m := range d.members {
-		if err := d.checkNoOtherSlot(&Admit{Slot: m.Slot, ServerID: m.ServerID, PlatformID: m.PlatformID}); err != nil {
+		if err := checkNoOtherSlot(d.members, &Admit{Slot: m.Slot, ServerID: m.ServerID, PlatformID: m.PlatformID}); err != nil {
 			return fmt.Errorf("%w: platform %s", err, api.ID(m.PlatformID))
 		}
 	}

@@ -489,7 +489,7 @@ func (s *snapshot) addMembers(d *data) error {
 		if err := m.checkRestored(s.Level); err != nil {
 			return err
 		}
-		if err := d.checkNoOtherSlot(&Admit{Slot: m.Slot, ServerID: m.ServerID, PlatformID: m.PlatformID}); err != nil {
+		if err := checkNoOtherSlot(d.members, &Admit{Slot: m.Slot, ServerID: m.ServerID, PlatformID: m.PlatformID}); err != nil {
 			return err
 		}
 		if m.Admitted > s.Applied {

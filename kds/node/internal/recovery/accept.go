@@ -243,7 +243,7 @@ func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedSta
 			return fmt.Errorf("%w: %w", ErrRefused, err)
 		}
 	}
-	accepted.incarnation, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID())
+	accepted.incarnation, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID(), r.Level)
 	return err
 }
 
@@ -283,15 +283,18 @@ func (r *recovery) parseNextNodePolicy(source *state.View, change *api.AdminRequ
 }
 
 // incarnationIn returns the incarnation that this boot will have in its slot. Any slot is allowed, because the operators sign for
-// exactly this boot. The exception is a machine that already has a slot, which must keep it.
-func incarnationIn(members []state.Member, slot string, platform [32]byte) (uint64, error) {
+// exactly this boot. The exception is a machine that already has a slot. From state.LevelSwaps on, it may swap that for
+// another existing slot, but it cannot take a new one.
+func incarnationIn(members []state.Member, slot string, platform [32]byte, level uint64) (uint64, error) {
 	next := uint64(1)
+	at := slices.IndexFunc(members, func(m state.Member) bool { return m.Slot == slot })
+	if at >= 0 {
+		next = members[at].Incarnation + 1
+	}
+	canSwap := at >= 0 && level >= state.LevelSwaps
 	for _, m := range members {
-		switch {
-		case m.Slot != slot && m.PlatformID == platform:
+		if m.Slot != slot && m.PlatformID == platform && !canSwap {
 			return 0, fmt.Errorf("%w: this machine has slot %s; configure that instead of %s", ErrRefused, m.Slot, slot)
-		case m.Slot == slot:
-			next = m.Incarnation + 1
 		}
 	}
 	return next, nil
