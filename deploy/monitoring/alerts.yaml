@@ -85,7 +85,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Two machines claim one slot of the cluster
-          description: If you did not start a second process, somebody is running a clone of your machine. The log of {{ $labels.instance }} says CLONE ALARM, with the slot. Find the machine, or run 'claviger cluster remove SLOT'.
+          description: If you did not start a second process, somebody is running a clone of your machine, or has migrated a running node. The log of {{ $labels.instance }} says CLONE ALARM, with the slot. Find the machine, or run 'claviger cluster remove SLOT'.
 
       - alert: ClavigerUnfitMember
         expr: increase(claviger_node_unfit_member_alarms_total[1h]) > 0

@@ -136,6 +136,7 @@ func (g *gate) verifyRaftEvidence(
 	if err == nil {
 		g.policies.adoptIfNewer(p, st.Policy)
 	}
+	g.checks.checkSamePlatform(peer, v)
 	if err = g.checks.recordAndDecide(peer, ev, err); err != nil {
 		return nil, g.markIfExpelled(m, peer, err)
 	}

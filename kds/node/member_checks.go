@@ -6,10 +6,12 @@ import (
 	"maps"
 	"sync"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -59,6 +61,23 @@ func (s *memberChecks) recordVerdict(peer raftstore.ServerID, ev ratls.Evidence,
 		s.log.Error("UNFIT MEMBER: its platform is revoked or no longer satisfies the node policy; replace it", "server", peer, "reason", err)
 	}
 	s.byServer[peer] = memberCheck{evidence: ev, unfit: err}
+}
+
+// checkSamePlatform raises the clone alarm if a member's evidence comes from another machine than at its admission. The
+// boot's memory, with the root secrets, has then been migrated or copied. The member stays connected, because a provider
+// may migrate all members at once.
+func (s *memberChecks) checkSamePlatform(peer raftstore.ServerID, v *attest.Verified) {
+	if v == nil {
+		return
+	}
+	platform := v.Claims().Platform.ID()
+	for _, m := range s.replica.view().Members {
+		if m.ServerID == peer && m.PlatformID != platform {
+			s.metrics.cloneAlarms.Inc()
+			s.log.Error("CLONE ALARM: a member runs on another machine than the one that was admitted, so its memory was migrated or copied",
+				"claimed", m.Slot, "admitted_platform", api.ID(m.PlatformID), "platform", api.ID(platform))
+		}
+	}
 }
 
 // refuseUnlessNeeded decides whether an unfit peer is refused:

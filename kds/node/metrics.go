@@ -49,7 +49,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		supersededWaits: counter("superseded_waits_total",
 			"Times a superseded boot heard no leader and no peer could say whether it was removed."),
 		cloneAlarms: counter("clone_alarms_total",
-			"Admissions to a slot whose older boot was still alive."),
+			"Admissions to a slot whose older boot was still alive, and evidence of a member that came from another machine than at its admission."),
 	}
 }
 

@@ -118,6 +118,7 @@ func (s *sweeper) judgeSelf(ctx context.Context, p api.NodePolicy) {
 		s.log.Info("this node has no evidence of its own to verify", "reason", err)
 		return
 	}
-	_, err = s.gate.verifyNodeEvidence(ctx, p.Constraints, ev, evidence.ForChannel)
+	v, err := s.gate.verifyNodeEvidence(ctx, p.Constraints, ev, evidence.ForChannel)
+	s.checks.checkSamePlatform(s.replica.id, v)
 	s.checks.recordVerdict(s.replica.id, ev, err)
 }
