@@ -17,6 +17,7 @@ type Inspector struct {
 	admin    http.Handler
 	archive  *atomic.Pointer[file.Archive]
 	keyFiles *atomic.Pointer[[]file.Written]
+	refusal  *atomic.Pointer[error]
 }
 
 // Inspector returns the node's read-only view.
@@ -62,3 +63,11 @@ func (i *Inspector) ReadMembers(ctx context.Context) (api.Cluster, error) {
 
 // Applied returns the index of the last entry that the node has applied. Its archive has that entry.
 func (i *Inspector) Applied() uint64 { return i.replica.machine.Applied() }
+
+// LastRefusal returns why the node's last unsuccessful attempt to join has failed, or nil if none has.
+func (i *Inspector) LastRefusal() error {
+	if why := i.refusal.Load(); why != nil {
+		return *why
+	}
+	return nil
+}

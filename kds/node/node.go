@@ -366,6 +366,7 @@ func (n *Node) assembleStorageParts(fence *recoveryFence, wakeSweeper, wakeRecon
 		replica:  n.replica,
 		archive:  &n.archiveMaker.newest,
 		keyFiles: &n.recoveryKeys.written,
+		refusal:  &n.joiner.lastRefusal,
 		admin:    n.recent.withRecentRoute(httpapi.Admin(n.checkReadiness, n.registry, n.log)),
 	}
 }

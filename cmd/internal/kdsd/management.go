@@ -63,6 +63,9 @@ func (m managedNode) Status() manageapi.Status {
 		s.Slot = n.config.Slot
 		s.ServerID = api.ID(n.ServerID())
 		s.Cluster = pins.ClusterID
+		if why := n.Inspector().LastRefusal(); why != nil && s.State == manageapi.Joining {
+			s.Problem = why.Error()
+		}
 	}
 	return s
 }

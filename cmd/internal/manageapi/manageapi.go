@@ -85,7 +85,7 @@ type Status struct {
 
 	// The setup endpoint sends these fields only to an admin.
 	Config     api.ID   `json:"config,omitzero"`      // SHA-256 of the configuration at the last start
-	Problem    string   `json:"problem,omitempty"`    // why the last start failed, or why the node refused a file
+	Problem    string   `json:"problem,omitempty"`    // why the last start or attempt to join failed, or why the node refused a file
 	Unfinished bool     `json:"unfinished,omitempty"` // a bootstrap was ordered, and its cluster has never served
 	Rehearsed  api.ID   `json:"rehearsed,omitzero"`   // the cluster whose roots the last rehearsal decrypted
 	Log        []string `json:"log,omitempty"`        // the last lines of the log

@@ -116,4 +116,5 @@ func (m Machine) Management() string {
 // GuestsKeepAddresses ends each warning about an address at which no node will answer any more. A guest cannot remember other
 // addresses, because it needs a node before it can open its disk.
 const GuestsKeepAddresses = "Guest images contain the nodes' addresses, and a guest cannot boot unless a node answers at one of those in its image. " +
-	"Move the old address or DNS name to a new node, or give each guest a new image afterwards, as docs/how-to/nodes.md describes"
+	"Move the old address or DNS name to a new node, or give each guest a new image afterwards, as docs/how-to/nodes.md describes. " +
+	"Likewise, a program that embeds only old addresses cannot start: set CLAVIGER_ENDPOINTS, or build it with a new pin"

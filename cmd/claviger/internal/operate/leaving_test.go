@@ -21,7 +21,7 @@ func TestApplyWarnsThatGuestsKeepOldAddresses(t *testing.T) {
 
 	warning := "will no longer list " + old.addressAt(100) + ". Guest images"
 	l.wantOutput(0, warning, apply+" --dry-run")
-	l.wantOutput(0, warning, apply)
+	l.mustMatch(l.wantOutput(0, warning, apply), "(set CLAVIGER_ENDPOINTS)")
 	out := l.wantOutput(0, "3 nodes vote", apply)
 	if strings.Contains(out, "Guest images") {
 		t.Errorf("apply warns although no address leaves:\n%s", out)
