@@ -49,18 +49,22 @@ func (l *recoverySite) bootstrapCluster(slots ...string) []*runningNode {
 		cfg := l.nodeConfig(slot, l.launchEnclave("machine-"+slot, nodeImage))
 		cfg.Archive = l.archive
 		if i == 0 {
-			l.configureGenesis(&cfg)
-			g := cfg.Genesis
-			g.Operators = api.Operators{Threshold: 2}
-			for _, k := range l.keys {
-				g.Operators.Keys = append(g.Operators.Keys, k.Public().(ed25519.PublicKey))
-			}
-			g.Approve = ApproveWith(l.world.Root(), l.now, l.keys[0], l.keys[1])
-			g.Shares = func(shares []kds.Share) error { l.shares = shares; return nil }
+			l.configureGenesisWithShares(&cfg)
 		}
 		l.awaitReady(l.runNewNode(cfg))
 	}
 	return l.nodes
+}
+
+func (l *recoverySite) configureGenesisWithShares(cfg *Config) {
+	l.configureGenesis(cfg)
+	g := cfg.Genesis
+	g.Operators = api.Operators{Threshold: 2}
+	for _, k := range l.keys {
+		g.Operators.Keys = append(g.Operators.Keys, k.Public().(ed25519.PublicKey))
+	}
+	g.Approve = ApproveWith(l.world.Root(), l.now, l.keys[0], l.keys[1])
+	g.Shares = func(shares []kds.Share) error { l.shares = shares; return nil }
 }
 
 // crashAll closes every node, as a loss of power would, and forgets them.

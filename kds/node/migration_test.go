@@ -1,0 +1,180 @@
+package node
+
+import (
+	"bytes"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+const migrationGuide = "../../docs/how-to/vm-migration.md"
+
+// migrationEvent is a scenario for one row of the guide's first table.
+type migrationEvent struct {
+	slots string // empty means "a b c"
+	run   func(*migrationSite)
+}
+
+// migrationEvents is keyed by the first cell of a row.
+var migrationEvents = map[string]migrationEvent{
+	"A workload restarts on another machine": {run: func(s *migrationSite) {
+		s.noteService(s.clientOf(s.launchEnclave("machine-new", appImage), s.apiEndpoints()...))
+	}},
+	"One node crashes or stops, and returns on another machine": {run: func(s *migrationSite) {
+		s.crashVMs("a")
+		s.startVMs("a:new-a")
+		s.stopVMs("b")
+		s.startVMs("b:new-b")
+	}},
+	"Two nodes stop cleanly at once, and return on other machines": {run: func(s *migrationSite) {
+		s.stopVMs("a", "b")
+		s.startVMs("a:new-a", "b:new-b")
+	}},
+	"A whole site stops cleanly, and one node elsewhere keeps running": {slots: "a b c d", run: func(s *migrationSite) {
+		s.stopVMs("a", "b", "c")
+		s.startVMs("a:a", "b:b", "c:c")
+	}},
+	"Two of five nodes crash at once": {slots: "a b c d e", run: func(s *migrationSite) {
+		s.crashVMs("a", "b")
+		s.startVMs("a:new-a", "b:new-b")
+	}},
+	"One node returns at a new address": {run: func(s *migrationSite) { s.changeAddress("a") }},
+	"All nodes get new addresses, one after another": {run: func(s *migrationSite) {
+		pinned := s.apiEndpoints()
+		for _, slot := range []string{"a", "b", "c"} {
+			s.changeAddress(slot)
+		}
+		if s.getsKey(s.newAppClient(pinned...)) {
+			s.t.Error("a program with only the old addresses has started")
+		}
+	}},
+	"A node lands on another node's machine": {run: func(s *migrationSite) {
+		s.stopVMs("a")
+		s.startVMs("a:b")
+		s.callPerson()
+		s.startVMs("a:new-a")
+	}},
+	"Two nodes stop cleanly, and return on each other's machines": {run: func(s *migrationSite) {
+		s.stopVMs("a", "b")
+		s.startVMs("a:b", "b:a")
+		s.callPerson()
+		s.startVMs("a:new-a")
+	}},
+	"A running node is migrated live": {run: migrateLive},
+	"Two of three nodes crash at once": {run: func(s *migrationSite) {
+		s.crashVMs("a", "b")
+		s.startVMs("a:new-a", "b:new-b")
+		s.restore(s.fromSurvivors(s.down, []*runningNode{s.vm("c").node}, nil))
+		s.startVMs("c:c")
+	}},
+	"All nodes stop cleanly": {run: func(s *migrationSite) {
+		s.stopVMs("a", "b", "c")
+		s.startVMs("a:a", "b:b", "c:c")
+		s.restore(s.recoveryFromDisks(s.down))
+	}},
+	"All nodes lose power, and return on new machines or on each other's": {run: func(s *migrationSite) {
+		s.crashVMs("a", "b", "c")
+		s.startVMs("a:new-a", "b:c", "c:b")
+		s.restore(s.recoveryFromDisks(s.down))
+	}},
+}
+
+// migrateLive changes the machine under a running follower. That node and the leader must both raise the alarm.
+func migrateLive(s *migrationSite) {
+	nodes := s.leaderFirst()
+	alarms := func(n *runningNode) float64 {
+		return counterValue(s.t.(*testing.T), n, "claviger_node_clone_alarms_total")
+	}
+	if alarms(nodes[0])+alarms(nodes[1]) > 0 {
+		s.t.Fatal("an alarm was raised before the migration")
+	}
+	s.place(nodes[1].slot, "new")
+	for start := time.Now(); alarms(nodes[0]) == 0 || alarms(nodes[1]) == 0; time.Sleep(time.Minute) {
+		if time.Since(start) > 30*time.Minute {
+			s.t.Fatalf("the leader has raised %v alarms and the migrated node %v, want one from each", alarms(nodes[0]), alarms(nodes[1]))
+		}
+	}
+}
+
+// TestMigrationEvents runs each row of the guide's first table, and compares the first words of its other cells with what
+// happened. At the end all nodes must vote, and release the same key.
+func TestMigrationEvents(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	rows := readFirstTable(t, migrationGuide)
+	if len(rows) != len(migrationEvents) {
+		t.Errorf("the guide has %d events, and this test %d", len(rows), len(migrationEvents))
+	}
+	for _, row := range rows {
+		t.Run(row[0], func(t *testing.T) {
+			t.Parallel()
+			event, found := migrationEvents[row[0]]
+			if !found {
+				t.Fatal("this row has no scenario in migrationEvents")
+			}
+			inFakeTime(t, func(t *testing.T) {
+				service, who := runMigrationEvent(t, event)
+				if !strings.HasPrefix(row[1], service) {
+					t.Errorf("the guide says of the service %q, want it to begin with %q", row[1], service)
+				}
+				if !strings.HasPrefix(row[2], who) {
+					t.Errorf("the guide names as who must act %q, want it to begin with %q", row[2], who)
+				}
+			})
+		})
+	}
+}
+
+// runMigrationEvent returns what happened, in the words of the guide.
+func runMigrationEvent(t *testing.T, event migrationEvent) (service, who string) {
+	slots := strings.Fields(event.slots)
+	if len(slots) == 0 {
+		slots = []string{"a", "b", "c"}
+	}
+	s := newMigrationSite(t, slots...)
+	key := s.mustGetKey(s.workload)
+	s.awaitReplication()
+	before := s.awaitLeader().replica.view()
+
+	event.run(s)
+
+	if !s.allVote() {
+		t.Fatal("some nodes do not vote at the end")
+	}
+	s.noteService(s.workload)
+	last := s.vm("a").node
+	if got, _ := s.keyOf(s.newAppClient(last.APIAddr()), 1); !bytes.Equal(got, key) {
+		t.Error("the key has changed")
+	}
+	service = "Continues"
+	if s.hadOutage {
+		service = "Stops"
+	}
+	switch after := last.replica.view(); {
+	case after.Epoch != before.Epoch || after.Sequence != before.Sequence:
+		return service, "The operators"
+	case s.neededPerson:
+		return service, "An administrator"
+	}
+	return service, "Nobody"
+}
+
+// readFirstTable returns the cells of a page's first table, without its heading.
+func readFirstTable(t *testing.T, path string) (rows [][]string) {
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, body, found := strings.Cut(string(page), "---|\n")
+	if !found {
+		t.Fatalf("%s has no table", path)
+	}
+	table, _, _ := strings.Cut(body, "\n\n")
+	for line := range strings.Lines(table) {
+		rows = append(rows, strings.Split(strings.Trim(line, "| \n"), " | "))
+	}
+	return rows
+}
