@@ -8,8 +8,8 @@
 //   - Machines: full disks, data folders that are rolled back, wiped or swapped, and clocks that are wrong by days.
 //
 // A "tolerated" round affects a minority of the slots. In a "wild" round, every node may be frozen, cut off or given a wrong time, but a
-// majority keeps its root secrets. Meanwhile, clients ask random nodes for keys and for the size of the transparency log, and intruders
-// ask for keys that they must not get.
+// majority keeps its root secrets. Every sixth round is a "wave": a majority stops cleanly, and the rest must go on releasing keys.
+// Meanwhile, clients ask random nodes for keys and for the size of the transparency log, and intruders ask for keys that they must not get.
 //
 // After each round the test removes all faults. Every slot must then have a ready node, and keys must be released again. Porcupine checks
 // that the clients' history is linearizable as one counter. Receipts, roots, keys, terms, configurations and applied indexes must agree,

@@ -22,6 +22,7 @@ type nemesis struct {
 	victims  []*clusterSlot
 	wild     bool
 	counts   map[string]int
+	waves    waveCounts
 	saved    map[string]bool // slots with a copy of an earlier directory
 	leader   func() string
 	injected []string // descriptions of this round's faults

@@ -96,7 +96,9 @@ func (r *runner) runRounds(ctx context.Context, isolated bool) (err error) {
 	for _, slot := range r.cluster.slots {
 		go r.watchSlot(watch, slot)
 	}
-	for end := time.Now().Add(time.Duration(*chaosMinutes * float64(time.Minute))); time.Now().Before(end) && ctx.Err() == nil; {
+	const leastRounds = 2 // so that a short run has other faults than its wave
+	end := time.Now().Add(time.Duration(*chaosMinutes * float64(time.Minute)))
+	for (r.rounds < leastRounds || time.Now().Before(end)) && ctx.Err() == nil {
 		if err := r.runRound(ctx); err != nil {
 			return err
 		}
@@ -104,6 +106,9 @@ func (r *runner) runRounds(ctx context.Context, isolated bool) (err error) {
 	r.gaps.beginFault("")
 	if ctx.Err() == nil && r.clients.trail.matched == 0 {
 		return errors.New("no receipt was compared with the audit trail")
+	}
+	if ctx.Err() == nil && r.nemesis.isWaveDue(1) && r.nemesis.waves.departures == 0 {
+		return errors.New("no node has given up its vote")
 	}
 	return ctx.Err()
 }
@@ -115,13 +120,7 @@ func (r *runner) runRound(ctx context.Context) error {
 	if err := r.nemesis.keepCopies(); err != nil {
 		return err
 	}
-	err := r.nemesis.injectFaults(func(kind string) {
-		if r.nemesis.wild {
-			kind += wildSuffix
-		}
-		r.gaps.beginFault(kind)
-	})
-	if err != nil {
+	if err := r.injectRound(); err != nil {
 		return err
 	}
 	if r.nemesis.wild {
@@ -152,6 +151,36 @@ func (r *runner) runRound(ctx context.Context) error {
 	}
 }
 
+// injectRound injects the faults of the current round. The nodes that a wave leaves must release a key on their own.
+func (r *runner) injectRound() error {
+	if !r.nemesis.isWaveDue(r.rounds) {
+		return r.nemesis.injectFaults(func(kind string) {
+			if r.nemesis.wild {
+				kind += wildSuffix
+			}
+			r.gaps.beginFault(kind)
+		})
+	}
+	r.gaps.beginFault(waveKind)
+	if err := r.nemesis.injectWave(); err != nil {
+		return err
+	}
+	if !r.awaitRelease() {
+		return fmt.Errorf("no key was released within %v after the stop of %s", chaosServeLimit, r.nemesis.victimNames())
+	}
+	return nil
+}
+
+// awaitRelease reports whether a client gets a key within chaosServeLimit from now.
+func (r *runner) awaitRelease() bool {
+	for begin := time.Now(); !r.gaps.lastRelease().After(begin); time.Sleep(10 * time.Millisecond) {
+		if time.Since(begin) > chaosServeLimit {
+			return false
+		}
+	}
+	return true
+}
+
 // awaitRecovery waits until every slot has a ready node on its home host, and then until a key is released.
 func (r *runner) awaitRecovery(healed time.Time) error {
 	for {
@@ -172,10 +201,8 @@ func (r *runner) awaitRecovery(healed time.Time) error {
 		}
 	}
 	r.heals = append(r.heals, time.Since(healed))
-	for ready := time.Now(); !r.gaps.lastRelease().After(ready); time.Sleep(10 * time.Millisecond) {
-		if time.Since(ready) > chaosServeLimit {
-			return fmt.Errorf("all slots are ready and no key was released within %v", chaosServeLimit)
-		}
+	if !r.awaitRelease() {
+		return fmt.Errorf("all slots are ready and no key was released within %v", chaosServeLimit)
 	}
 	r.serves = append(r.serves, time.Since(healed)-r.heals[len(r.heals)-1])
 	if gap := r.gaps.longestTolerated(); gap > chaosGapLimit {
@@ -381,6 +408,7 @@ func (r *runner) printReport(failed error) {
 		r.gaps.longestTolerated().Seconds(), r.gaps.longest.Seconds(), r.gaps.worst, r.cluster.boots)
 	fmt.Printf("  clone alarms: %d; impostors refused: %d times; stores that stopped over a full disk: %d\n",
 		r.cluster.clones.Load(), r.cluster.refusedImpostors.Load(), r.cluster.filled.Load())
+	fmt.Printf("  votes given up in waves: %d; waves that left one voter: %d\n", r.nemesis.waves.departures, r.nemesis.waves.loneVoters)
 	fmt.Printf("  start to ready: %s\n  healed to all ready: %s\n  all ready to first release: %s\n", formatDurations(r.cluster.rejoins), formatDurations(r.heals), formatDurations(r.serves))
 	names := make([]string, 0, len(r.gaps.byKind))
 	for kind := range r.gaps.byKind {
