@@ -59,6 +59,9 @@ func (c circumstances) proveNothingLost(report *node.RecoveryReport, source *nod
 		if err := proveQuorum(report.LastVoters(), ofNodes, slotsOf(report, source.Epoch)); err != nil {
 			return err
 		}
+		if isLoneVoterBehind(report.LastVoters(), ofNodes, source) {
+			return errors.New("the only voter's disk is older than another node's, so it is a backup copy or damaged")
+		}
 		if c.relaxedFsync {
 			return errors.New("cluster.yaml has 'fsync: relaxed', " +
 				"with which nodes up to release 0.12.0 kept entries only in memory")
@@ -115,6 +118,14 @@ func slotsOf(report *node.RecoveryReport, epoch uint64) map[string]bool {
 		}
 	}
 	return slots
+}
+
+// isLoneVoterBehind reports whether there is one voter, and its history lacks the end of source. A lone voter syncs each
+// entry before it sends it, so its disk is then outdated. No other voter makes up for that, as one does in a larger quorum.
+func isLoneVoterBehind(voters []api.ID, histories []node.ArchiveReport, source *node.ArchiveReport) bool {
+	return len(voters) == 1 && !slices.ContainsFunc(histories, func(a node.ArchiveReport) bool {
+		return a.ServerID == voters[0] && a.Term == source.Term && a.Index == source.Index
+	})
 }
 
 // isFromNode reports whether a usable history comes from a node's disk or memory.

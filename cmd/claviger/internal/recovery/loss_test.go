@@ -92,6 +92,10 @@ func TestLossIsAssumedWithoutProof(t *testing.T) {
 			c.report.Voters = []api.ID{c.a.ServerID, c.b.ServerID}
 			c.b.Problem = "it is empty"
 		}, "only 1 of 2"},
+		"the last voter's disk is behind a leaver's": {func(c *lossCase) {
+			c.report.Voters = []api.ID{c.c.ServerID}
+			c.c.Index--
+		}, "only voter's disk is older"},
 		"an earlier boot of a voter's slot": {func(c *lossCase) {
 			c.report.Servers = append(c.report.Servers, node.ReportedServer{Slot: "b", ServerID: api.ID{2}, Epoch: 1})
 			c.b.Index = 10
