@@ -65,7 +65,7 @@ resource "aws_instance" "node" {
   }
   depends_on = [aws_eip.node, aws_route.internet]
 
-  # The root secrets are in the nodes' memory, and two stopped nodes end the cluster. So no changed setting stops or replaces an
+  # The root secrets are in the nodes' memory, and stopping all of them ends the cluster. So no changed setting stops or replaces an
   # instance. The option -replace gives the new settings to one node.
   lifecycle {
     ignore_changes = all

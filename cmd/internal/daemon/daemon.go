@@ -184,8 +184,15 @@ func Command(
 			restoreLog := s.QueueLog()
 			defer restoreLog()
 
-			err := start(cmd.Context(), args[0])
-			if cmd.Context().Err() != nil {
+			ctx := cmd.Context()
+			if !receivesSignals {
+				var stopWatching context.CancelFunc
+				ctx, stopWatching = withStopFile(ctx, filepath.Join(filepath.Dir(args[0]), stopFileName))
+				defer stopWatching()
+			}
+
+			err := start(ctx, args[0])
+			if ctx.Err() != nil {
 				err = withoutCancellation(err)
 			} else if err != nil && check != nil && cli.Describe(err).Exit == cli.ExitFailed {
 				err = blameConfig(err, func(quiet *cli.Streams) error { return check(quiet, args[0]) })

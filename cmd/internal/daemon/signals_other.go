@@ -1,0 +1,5 @@
+//go:build !ego
+
+package daemon
+
+const receivesSignals = true
