@@ -31,7 +31,9 @@ type demo struct {
 	owner    ed25519.PrivateKey
 	client   *client.Client
 	recorder *recorder
-	killed   string // slot of the node that was killed
+	killed   string   // slot of the node that was killed
+	stopped  []string // slots of the nodes that stopped at once
+	joinKey  ed25519.PrivateKey
 }
 
 // step is one step of the demo. Its function returns lines that describe what it observed, or an error.
@@ -67,6 +69,7 @@ func Demo(ctx context.Context, out io.Writer, asJSON bool, log *slog.Logger) (er
 		"real Intel evidence verifies offline, including certificates, revocation lists and TCB level; a modified quote does not",
 		"keys are bound to code, not to a machine: the app and the function read their data on another machine",
 		"a leader crash loses no keys or data, and the restarted node rejoins as a new server",
+		"two of three nodes can stop at once and return on other machines, while the third keeps releasing keys",
 		"different code, a debug enclave and an outdated platform are refused, with the clause that failed",
 		"the untrusted host saw only ciphertext",
 	)
@@ -81,6 +84,8 @@ func (d *demo) steps() []step {
 		{"deploy a password manager as a function; store an entry", d.deployFunction},
 		{"kill the leader and request the same key again", d.killLeader},
 		{"boot the killed node; it rejoins under a new identity", d.rejoinKilledNode},
+		{"stop two nodes at once and request the same key again", d.stopTwoNodes},
+		{"boot both on other machines; nobody has to sign", d.rescheduleStoppedNodes},
 		{"migrate the app and function to machine B; read the data", d.moveToB},
 		{"refuse another measurement", d.refuseOtherCode},
 		{"refuse a debug enclave", d.refuseDebug},

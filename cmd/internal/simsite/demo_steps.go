@@ -68,9 +68,13 @@ func (d *demo) startCluster(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.authorizeJoinKey(ctx); err != nil {
+		return nil, err
+	}
 	return []string{
 		fmt.Sprintf("cluster %s", d.cluster.Pins.ClusterID),
 		fmt.Sprintf("%d voters, %s leads; the root secrets were replicated over attested TLS", len(slots), leaderOf(members)),
+		"the operator has authorized a join key, with which nodes can return on other machines",
 	}, nil
 }
 

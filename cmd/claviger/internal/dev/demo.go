@@ -25,8 +25,8 @@ func DemoCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "demo", Short: "Run a short end-to-end demonstration on the simulator",
 		Long: `Demonstrates the whole system on the simulator: verifying a real quote, binding keys to code, calling a confidential
-function, surviving a leader crash, migrating to another machine, and refusing untrusted enclaves. Each step is checked,
-and the exit code is 1 if one fails. With --json, each step is one JSON object.`,
+function, surviving a leader crash and the stop of two nodes, migrating to another machine, and refusing untrusted
+enclaves. Each step is checked, and the exit code is 1 if one fails. With --json, each step is one JSON object.`,
 		Example: "  claviger demo\n  claviger demo --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
