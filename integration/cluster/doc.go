@@ -1,3 +1,3 @@
-// Package cluster tests key nodes as processes: bootstrap, rolling updates, rescheduling, archive servers, pruning, metrics and the
-// console. It also checks that the daemons keep serving during bursts of clients and floods of unauthenticated connections.
+// Package cluster tests key nodes as processes: bootstrap, rolling updates, rescheduling, maintenance waves, archive servers, pruning,
+// metrics and the console. It also checks that the daemons keep serving during bursts of clients and floods of unauthenticated connections.
 package cluster

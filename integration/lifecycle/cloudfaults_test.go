@@ -271,29 +271,7 @@ type vaultTarget struct {
 	paused  pauses
 }
 
-func (s *vaultTarget) awaitHealthy() (leader int) {
-	s.b.Helper()
-	admin := s.NewClient()
-	defer admin.CloseIdleConnections()
-	harness.Eventually(s.b, func() error {
-		var state struct {
-			Data struct {
-				Healthy bool
-				Leader  string
-				Voters  []string
-			}
-		}
-		if err := s.Send(admin, "GET", "sys/storage/raft/autopilot/state", s.RootToken, nil, &state); err != nil {
-			return err
-		}
-		if !state.Data.Healthy || len(state.Data.Voters) != 3 {
-			return fmt.Errorf("the cluster is not healthy: %+v", state.Data)
-		}
-		_, err := fmt.Sscanf(state.Data.Leader, "node-%d", &leader)
-		return err
-	})
-	return leader
-}
+func (s *vaultTarget) awaitHealthy() (leader int) { return s.AwaitHealthy(s.b) }
 
 func (s *vaultTarget) startFault(sc fault, nodes []int) (end func()) {
 	var processes []*processtest.Process

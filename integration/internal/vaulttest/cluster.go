@@ -153,6 +153,31 @@ func (v *Vault) Unseal(b *testing.B, i int) {
 	harness.Eventually(b, func() error { return node.Send(admin, "GET", "sys/leader", "", nil, nil) })
 }
 
+// AwaitHealthy waits until Autopilot reports three healthy voters, and returns the index of the leader.
+func (v *Vault) AwaitHealthy(b *testing.B) (leader int) {
+	b.Helper()
+	admin := v.NewClient()
+	defer admin.CloseIdleConnections()
+	harness.Eventually(b, func() error {
+		var state struct {
+			Data struct {
+				Healthy bool
+				Leader  string
+				Voters  []string
+			}
+		}
+		if err := v.Send(admin, "GET", "sys/storage/raft/autopilot/state", v.RootToken, nil, &state); err != nil {
+			return err
+		}
+		if !state.Data.Healthy || len(state.Data.Voters) != 3 {
+			return fmt.Errorf("the cluster is not healthy: %+v", state.Data)
+		}
+		_, err := fmt.Sscanf(state.Data.Leader, "node-%d", &leader)
+		return err
+	})
+	return leader
+}
+
 // writeCertificate writes a self-signed certificate for 127.0.0.1, and returns a pool that trusts it.
 func writeCertificate(b *testing.B, dir string) *x509.CertPool {
 	b.Helper()
