@@ -32,20 +32,23 @@ func testManagedCluster(t *testing.T) {
 
 	// A node that restarts reads its keys and its configuration from the disk.
 	s.killEnclave(nodes["b"])
-	harness.Await(s.t, &s.startManagedNode("b").Process, "msg=ready")
+	nodes["b"] = s.startManagedNode("b")
+	harness.Await(s.t, &nodes["b"].Process, "msg=ready")
 	if again := s.deriveKey("--endpoint", s.addressAt(102)); again != key {
 		t.Error("after its restart, node b returns a different key")
 	}
+	s.playMaintenanceWave(nodes, key)
 	if log := s.runClusterCommand("logs", "a"); !strings.Contains(log, "msg=ready") {
 		t.Errorf("the log of node a lacks msg=ready:\n%s", log)
 	}
 	s.runClusterCommand("snapshot", "now.zip")
 	s.checkSnapshot("now.zip")
 
-	s.addManagedFunctionHost()
+	functions := s.addManagedFunctionHost()
 	if log := s.runClusterCommand("logs", "fn"); !strings.Contains(log, "msg=ready") {
 		t.Errorf("the log of the function host lacks msg=ready:\n%s", log)
 	}
+	s.stopAsUnit("claviger-fn", map[string]*process{"fn": functions})
 	s.stopAndCheckEnclaves()
 }
 
@@ -57,9 +60,18 @@ func (s *site) runClusterCommand(command string, args ...string) string {
 
 func (s *site) startManagedNode(slot string) *process {
 	s.t.Helper()
+	return s.startManagedNodeOn(slot, slot)
+}
+
+// startManagedNodeOn starts a node with the folder of its slot on a simulated machine.
+func (s *site) startManagedNodeOn(slot, machine string) *process {
+	s.t.Helper()
 	s.writeFile(slot+"/root.pem", s.readFile("root.pem"))
 	managementAddress := s.addressAt(101 + int(slot[0]-'a'))
-	return s.startDaemon(slot, nodeImage, 0, "management API", "node", "--root", "/data/root.pem", "--setup", "--door", managementAddress, "/data/node.yaml")
+	folder := host{mounts: map[string]string{"/data": s.pathOf(slot)}}
+	p := s.startOn(machine, nodeImage, folder, "node", "--root", "/data/root.pem", "--setup", "--door", managementAddress, "/data/node.yaml")
+	harness.Await(s.t, &p.Process, "management API")
+	return p
 }
 
 // initManagedCluster writes the operator's folder.
@@ -106,7 +118,7 @@ func (s *site) checkSnapshot(name string) {
 	}
 }
 
-func (s *site) addManagedFunctionHost() {
+func (s *site) addManagedFunctionHost() *process {
 	s.t.Helper()
 	var cluster struct {
 		ID api.ID `json:"cluster_id"`
@@ -124,4 +136,5 @@ func (s *site) addManagedFunctionHost() {
 `, s.addressAt(304), runtimeImage.Constraint(), s.managedCollateral))
 	s.runClusterCommand("apply", "--yes")
 	harness.Await(s.t, &host.Process, "msg=ready")
+	return host
 }
