@@ -4,6 +4,8 @@
 //	CLAVIGER_IMAGES=/var/tmp/images bash .ci/release images     # keeps the images for the next run
 //	CLAVIGER_IMAGES=/var/tmp/images CLAVIGER_TEST_ALL=1 go test -v -timeout 60m -run NAME ./integration/images
 //
+// With -args -walk.parts=wave, TestImagesFromBootstrapToRestore runs only that part after the bootstrap.
+//
 // The tests need root, and skip without $CLAVIGER_IMAGES. That folder also gets the consoles of all machines, below logs.
 // TestComposeGuest also needs the git history, from which it builds an earlier release.
 //

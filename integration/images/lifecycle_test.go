@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-var lifecycleParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the bootstrap")
+var lifecycleParts = flag.String("walk.parts", "power,wave,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the bootstrap")
 
 var slots = []string{"a", "b", "c"}
 
@@ -29,8 +29,8 @@ type lifecycle struct {
 	guest     *guest
 }
 
-// TestImagesFromBootstrapToRestore runs the real images through a cluster's lifecycle: bootstrap, a power failure, a guest, a function
-// host, an update, a recovery and a restore. An app's key must stay the same throughout.
+// TestImagesFromBootstrapToRestore runs the real images through a cluster's lifecycle: bootstrap, a power failure, a maintenance wave,
+// a guest, a function host, an update, a recovery and a restore. An app's key must stay the same throughout.
 func TestImagesFromBootstrapToRestore(t *testing.T) {
 	testtier.Release(t)
 	w := &lifecycle{site: newSite(t), nodes: map[string]*machine{}}
@@ -42,6 +42,7 @@ func TestImagesFromBootstrapToRestore(t *testing.T) {
 	}
 	w.runTimed("bootstrap", w.bootstrapCluster)
 	part("power", w.losePower)
+	part("wave", w.playMaintenanceWave)
 	part("guest", func() {
 		w.guest = prepareGuest(w.site)
 		w.guest.firstBoots()
@@ -155,13 +156,22 @@ sim: {world: world.json, machine: functions, kind: tdx}
 
 // steadyRequests requests the key until the file stop exists, and ends at the first failure.
 const steadyRequests = `
-count=0
+count=0 longest=0
 until [ -e stop ]; do
+  began=${EPOCHREALTIME/./}
   claviger key derive --cluster production/cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1 --timeout 2m | grep -c %s
+  took=$(((${EPOCHREALTIME/./} - began) / 1000))
+  longest=$((took > longest ? took : longest))
   count=$((count + 1))
   sleep 2
 done
-echo "$count key requests, and none has failed"`
+rm stop
+echo "$count key requests, and none has failed; the longest took $longest ms"`
+
+func (w *lifecycle) endSteadyRequests(requests *process) {
+	w.runScript("touch stop")
+	w.addToTranscript("# %s", requests.waitFor(`\d+ key requests, and none has failed.* ms`)[0])
+}
 
 // updateNodes scrapes the nodes, takes a snapshot, rolls out the second image, and replaces a dead node.
 func (w *lifecycle) updateNodes() {
@@ -189,13 +199,17 @@ func (w *lifecycle) updateNodes() {
 	w.bootEmpty("b", "kds-d")
 	w.runCommand("sed -i s/kds-b.example/kds-d.example/ production/cluster.yaml")
 	w.runAfter(typesYes, "claviger cluster apply production")
-	w.runScript("cp production/cluster.json . && touch stop")
-	w.addToTranscript("# %s", requests.waitFor(`\d+ key requests, and none has failed`)[0])
+	w.runScript("cp production/cluster.json .")
+	w.endSteadyRequests(requests)
 	w.checkCluster()
 }
 
 func (w *lifecycle) bootEmpty(slot, name string) {
-	w.nodes[slot] = w.bootMachine(hardware{name: name, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
+	h := hardware{name: name, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}}
+	if old := w.nodes[slot].hardware; old.name == name {
+		h.host = old.host
+	}
+	w.nodes[slot] = w.bootMachine(h)
 	w.nodes[slot].awaitState("the setup endpoint is listening", setupIsListening)
 }
 

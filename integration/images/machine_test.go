@@ -24,7 +24,8 @@ const (
 
 // hardware is what the owner of a VM chooses.
 type hardware struct {
-	name      string   // gives the address, and names the simulator's machine
+	name      string   // gives the address
+	host      string   // the simulator's machine; empty means the name
 	image     string   // the raw disk to boot from; writes to it are dropped
 	disks     []string // raw files; the first has the serial "data", the others "disk1" and so on
 	variables string   // the file of UEFI variables; empty means a new one
@@ -66,7 +67,8 @@ func (s *site) bootMachine(h hardware) *machine {
 	m := &machine{hardware: h, site: s, qmpSocket: filepath.Join(dir, "qmp")}
 	args := []string{
 		// An emulated AVX is slower than none.
-		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-qmp", "unix:" + m.qmpSocket + ",server=on,wait=off", "-smbios", "type=1,serial=" + h.name,
+		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-qmp", "unix:" + m.qmpSocket + ",server=on,wait=off",
+		"-smbios", "type=1,serial=" + cmp.Or(h.host, h.name),
 	}
 	if h.tdxKernel != "" {
 		args = append(args, readTDXDevices(s.t, h, dir, tap, mac)...)
@@ -140,6 +142,11 @@ func (m *machine) cutPower() { m.Kill() }
 func (m *machine) shutDown() {
 	m.t.Helper()
 	m.runInMonitor("system_powerdown")
+	m.awaitPowerOff()
+}
+
+func (m *machine) awaitPowerOff() {
+	m.t.Helper()
 	select {
 	case <-m.Done():
 	case <-time.After(2 * time.Minute):
