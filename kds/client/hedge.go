@@ -11,10 +11,13 @@ import (
 //
 //   - An address that has not accepted the TCP connection gets connectDelay. It is probably gone, or behind a firewall.
 //   - A node that is connected gets firstHedgeDelay, or more if asking another node has recently not been faster.
+//   - A node gets at least saturatedHedgeDelay right after a slow answer, because its cluster is probably saturated.
 const (
 	connectDelay    = 250 * time.Millisecond // as in RFC 8305
 	firstHedgeDelay = time.Second
 	hedgeHalfLife   = 30 * time.Second
+
+	saturatedHedgeDelay = 3 * time.Second
 )
 
 // hedging holds what a client has learned for that rule.
@@ -23,6 +26,7 @@ type hedging struct {
 	connecting map[string]int // the number of unfinished TCP connections, by endpoint
 	raised     time.Duration  // the delay after the last useless hedge
 	raisedAt   time.Time
+	slowAt     time.Time // of the last slow answer; see noteLatency
 }
 
 // connect opens a plain connection, and notes meanwhile that the endpoint has not accepted it.
@@ -54,14 +58,29 @@ func (h *hedging) isConnecting(endpoint string) bool {
 func (h *hedging) delay() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.raised == 0 {
-		return firstHedgeDelay
+	delay := firstHedgeDelay
+	if !h.slowAt.IsZero() && time.Since(h.slowAt) < firstHedgeDelay {
+		delay = saturatedHedgeDelay
 	}
-	return max(h.raised>>(time.Since(h.raisedAt)/hedgeHalfLife), firstHedgeDelay)
+	if h.raised == 0 {
+		return delay
+	}
+	return max(h.raised>>(time.Since(h.raisedAt)/hedgeHalfLife), delay)
+}
+
+// noteLatency keeps a short stall of a saturated cluster from starting a handshake in every client. An answer that took firstHedgeDelay
+// or longer ends the longer wait, so a host cannot keep its clients by slowing down step by step.
+func (h *hedging) noteLatency(took time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if took >= firstHedgeDelay {
+		h.slowAt = time.Time{}
+	} else if took >= connectDelay {
+		h.slowAt = time.Now()
+	}
 }
 
 // noteUselessHedge raises the delay, because the cluster is slow as a whole, and the extra requests and handshakes only add to that.
-// Slow answers alone raise nothing, or one host could keep its clients by slowing down step by step.
 func (h *hedging) noteUselessHedge(next time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -116,11 +135,13 @@ func (t *hedgeTimer) check() time.Duration {
 // noteSuccess learns from the end of the call, and reports whether it has raised the delay. overtook says whether an endpoint that
 // was asked earlier had not answered yet.
 func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
+	took := time.Since(t.began)
+	t.noteLatency(took)
 	if t.hasHedged && !overtook && endpoint != t.endpoint {
 		t.noteUselessHedge(min(2*t.first, t.limit/2))
 		return true
 	}
-	if t.first > firstHedgeDelay && time.Since(t.began) < connectDelay {
+	if t.first > firstHedgeDelay && took < connectDelay {
 		t.noteQuickAnswer()
 	}
 	return false

@@ -93,6 +93,43 @@ func TestSlowHostCannotRaiseTheDelayForItself(t *testing.T) {
 	})
 }
 
+func TestSlowAnswerDelaysOnlyTheNextHedge(t *testing.T) {
+	const slow = 400 * time.Millisecond
+	for name, c := range map[string]struct {
+		answers   []time.Duration
+		gap, want time.Duration
+	}{
+		"a quick answer":      {[]time.Duration{slow / 2}, 0, firstHedgeDelay},
+		"a slow answer":       {[]time.Duration{slow}, 0, saturatedHedgeDelay},
+		"an old answer":       {[]time.Duration{slow}, time.Second, firstHedgeDelay},
+		"ever slower answers": {[]time.Duration{slow, firstHedgeDelay + slow}, 0, firstHedgeDelay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(s *site) {
+				first := s.startNode("a:1")
+				s.startNode("b:1")
+				keys := s.newClient([]string{"a:1", "b:1"}, noMembers)
+				keys.endpoints.putFirst("a:1")
+				timeCall := func(delay time.Duration) time.Duration {
+					first.setRequestHook(delayBy(delay))
+					began := time.Now()
+					if _, _, err := keys.Key(s.Context(), keyRequest); err != nil {
+						s.Fatalf("get a key: %v", err)
+					}
+					return time.Since(began)
+				}
+				for _, delay := range c.answers {
+					timeCall(delay)
+				}
+				time.Sleep(c.gap)
+				if took := timeCall(time.Hour); took != c.want {
+					s.Errorf("the second node answered after %v, want %v", took, c.want)
+				}
+			})
+		})
+	}
+}
+
 func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		for _, addr := range threeNodes {
