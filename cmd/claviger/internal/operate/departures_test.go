@@ -167,3 +167,17 @@ func TestStoppedNodeDoesNotBlockTheRemovalOfAnother(t *testing.T) {
 	l.wantOutput(1, "slot d is removed", signedApply) // it fails at its end, because c is down
 	l.wantOutput(0, "2 of 3 slots", "cluster status"+ofProduction)
 }
+
+func TestPoliciesAndSecretsWarnOfALoneVoter(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := &revokedSite{deployment: newCluster(t, "a", "b")}
+	s.vms["b"].Stop()
+	s.newSSHKey("ann")
+	s.mustRun("cluster team acme --member @ann.pub" + byOperators)
+	s.writeFile("shop.yaml", s.mustRun("policy new acme/shop --allow "+sgxBuild("current")+" --approver @ann.pub --writer @ann.pub"))
+	s.writeFile("value", "a secret value")
+	for _, line := range []string{"policy propose @shop.yaml --key @ann", "secret put acme/shop/db --file @value --key @ann"} {
+		s.mustMatch(s.mustRun(line+" --json"), `("lone_voter: only node a votes)`)
+	}
+}

@@ -24,7 +24,7 @@ var adminAPIColumn = undoScenario{
 	warnings: map[string]string{rowBuild: `REVOKED build again`, rowRetired: `DISCARDS`, rowDisabled: `DISCARDS`},
 	impossible: map[string]string{
 		rowSecret:        "the server keeps no request for a secret that it could send again",
-		rowManagementKey: hasNoRoute, rowMember: hasNoRoute, rowDomain: hasNoRoute, rowAWS: hasNoRoute,
+		rowManagementKey: hasNoRoute, rowMember: hasNoRoute, rowDomain: hasNoRoute, rowAWS: hasNoRoute, rowLeaveOnStop: hasNoRoute,
 		rowNodeBuild: hasNoRoute, rowOperator: hasNoRoute, rowShareKey: hasNoRoute,
 	},
 }

@@ -28,6 +28,7 @@ const (
 	rowMember        = "a team member"
 	rowDomain        = "a team's domain"
 	rowAWS           = "AWS evidence"
+	rowLeaveOnStop   = "leave-on-stop"
 	rowNodeBuild     = "a node build"
 	rowOperator      = "an operator"
 	rowShareKey      = "a share key"
@@ -117,6 +118,15 @@ var revocables = []revocable{
 			var status api.Cluster
 			s.runJSON(&status, "cluster status")
 			return status.AWS
+		},
+	},
+	{
+		name: rowLeaveOnStop, kinds: []string{api.AdminLeaveOnStop}, site: clusterSite, signers: twoOperators,
+		removal: func(*revokedSite) string { return "cluster leave-on-stop --off" },
+		inForce: func(s *revokedSite) bool {
+			var status api.Cluster
+			s.runJSON(&status, "cluster status")
+			return status.LeaveOnStop
 		},
 	},
 	{
