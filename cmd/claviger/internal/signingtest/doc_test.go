@@ -40,6 +40,8 @@
 //	forget by=P                         lose a journal
 //	snapshot, backup                    take a snapshot, or copy the nodes' disks
 //	down node=S                         cut the power of one node
+//	stop node=S                         stop one node cleanly, so that it gives up its vote
+//	return node=S                       start a node again
 //	restore [S=gone|old|damaged]        cut the power of all nodes, and restore the cluster
 //	repair [round=confirm|all-started]  run one round of a repair
 //	recover [answer=repeat|skip]        run all rounds, and answer the questions

@@ -13,6 +13,7 @@ import (
 // generator draws steps, and plays each at once. It looks at the model, so that most steps have an effect.
 type generator struct {
 	*rand.Rand
+	hosts   *generator // draws what happens to single nodes; it has its own random numbers
 	world   *world
 	model   *model
 	weights []int  // of the activities
@@ -41,18 +42,23 @@ var activities = []struct {
 // generate plays the sequence of a seed.
 func generate(w *world, seed uint64) {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0)), world: w, model: w.model}
+	g.hosts = &generator{Rand: rand.New(rand.NewPCG(seed, 1))}
 	// Each sequence favours some activities and omits others, so that their rarer combinations occur.
 	for _, activity := range activities {
 		g.weights = append(g.weights, activity.weight*[]int{0, 1, 1, 3}[g.IntN(4)])
 	}
 	g.weights[0]++
-	g.playLine("start" + g.maybe(10, " nodes=3") + g.maybe(70, " threshold=2") + g.maybe(6, " early") +
+	nodes := g.maybe(10, " nodes=3")
+	if g.hosts.IntN(100) < 20 && seed > fixedSeeds { // three nodes take three times as long, so longer runs have more of them
+		nodes = " nodes=3"
+	}
+	g.playLine("start" + nodes + g.maybe(70, " threshold=2") + g.maybe(6, " early") +
 		g.oneOf("", "", " add=vendor", " add=tdx1@fw2", " add=tdx2@fw1", " add=dave", " freshness=key"))
 	for range []int{0, 0, 1, 1, 1, 1, 1, 1, 1, 2}[g.IntN(10)] {
 		g.playLine(g.maybe(50, "backup"))
 		g.playActivities(g.IntN(2))
 		if len(w.machines) > 1 {
-			g.playLine(g.maybe(70, "down node="+g.oneOf(slots...)))
+			g.playOutages()
 		}
 		g.playActivities(2 + g.IntN(3))
 		g.playLine(g.drawRestore())
@@ -88,6 +94,22 @@ func (g *generator) playActivities(count int) {
 				g.playLine(g.maybe(50, "revoke build="+g.touched+g.drawSigning()))
 			}
 		}
+	}
+}
+
+// playOutages lets up to two of three nodes crash or stop cleanly. Sometimes they return after a change.
+func (g *generator) playOutages() {
+	h := g.hosts
+	nodes := strings.Split(h.someOf(slots, 2), ",")
+	g.playLine(h.maybe(90, h.oneOf("down", "stop")+" node="+nodes[0]))
+	g.playLine(h.maybe(70, "stop node="+nodes[1]))
+	g.playLine(h.maybe(15, "backup"))
+	if h.IntN(3) > 0 {
+		return
+	}
+	g.playActivities(1)
+	for _, node := range nodes {
+		g.playLine(h.maybe(70, "return node="+node))
 	}
 }
 
@@ -254,7 +276,7 @@ func (g *generator) drawRestore() string {
 	line := "restore"
 	for _, m := range g.world.machines {
 		fate := g.oneOf("", "gone", "gone", "old", "damaged")
-		if m.stop == nil { // its disk is outdated already
+		if m.isOff() { // its disk is outdated already
 			fate = g.maybe(30, fate)
 		}
 		if fate != "" {

@@ -9,27 +9,49 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
 var slots = []string{"a", "b", "c"}
 
 // machine runs a key node with its management API, on the network in memory.
 type machine struct {
-	slot   string
-	port   int
-	stop   func() // nil while the machine is off
-	backup diskImage
+	slot        string
+	port        int
+	stop        func() // nil while the machine is off
+	state       diskState
+	backup      diskImage
+	backupState diskState
+}
+
+func (m *machine) isOff() bool { return m.stop == nil }
+
+// network is the network in memory. A node in this process can only stop cleanly. It cannot give up its vote while the
+// network refuses new connections, so the others then see a crash.
+type network struct {
+	faulttest.Network
+	refuses atomic.Bool
+}
+
+func (n *network) DialContext(ctx context.Context, kind, addr string) (net.Conn, error) {
+	if n.refuses.Load() {
+		return nil, &net.OpError{Op: "dial", Net: kind, Err: syscall.ECONNREFUSED}
+	}
+	return n.Network.DialContext(ctx, kind, addr)
 }
 
 // diskImage has the content of each file of a disk.
@@ -81,8 +103,10 @@ func (m *machine) readDisk() diskImage {
 }
 
 // cutPower stops the node, and replaces its disk, so that nothing of an orderly shutdown remains.
-func (m *machine) cutPower(disk diskImage) {
+func (w *world) cutPower(m *machine, disk diskImage) {
+	w.network.refuses.Store(true)
 	m.stopNode()
+	w.network.refuses.Store(false)
 	check(os.RemoveAll(m.diskPath()))
 	for path, content := range disk {
 		writeFile(path, content)
@@ -137,6 +161,8 @@ func (w *world) bootstrapCluster(nodes int) {
 	w.mustRun(line)
 	w.mustRun("cluster apply lab --key operator.key --yes")
 	w.connectObserver()
+	w.observePolicy(false) // the observer learns the epoch
+	w.noteEpoch()
 }
 
 func (w *world) takeSnapshot(step) {
@@ -151,18 +177,17 @@ func (w *world) takeSnapshot(step) {
 func (w *world) backUpDisks(step) {
 	for _, m := range w.machines {
 		m.backup = m.readDisk()
+		m.backupState = m.state
 	}
-	w.backupEpoch = w.model.epoch
 }
 
 // failNode cuts the power of one node, if the others keep their quorum.
 func (w *world) failNode(s step) {
-	isOff := func(m *machine) bool { return m.stop == nil }
-	at := slices.Index(slots, s.option("node"))
-	if len(w.machines) == 1 || at < 0 || slices.ContainsFunc(w.machines, isOff) {
+	m := w.machineOf(s)
+	if m == nil || len(w.runningMachines()) < len(slots) {
 		return
 	}
-	w.machines[at].cutPower(w.machines[at].readDisk())
+	w.cutPower(m, m.readDisk())
 	time.Sleep(4 * time.Second) // for an election
 }
 
@@ -170,6 +195,7 @@ func (w *world) failNode(s step) {
 func (w *world) failAllNodes(s step) restoreInputs {
 	in := restoreInputs{nodes: len(w.machines), snapshot: w.snapshotAt, declared: s.has("declared")}
 	var disks []diskImage
+	var intact, damaged []diskState
 	for _, m := range w.machines {
 		disk := m.readDisk()
 		switch fate := s.option(m.slot); {
@@ -177,21 +203,23 @@ func (w *world) failAllNodes(s step) restoreInputs {
 			disk = nil
 		case fate == "damaged":
 			disk.zeroSectors(s.number("depth", 0))
-			in.damaged = true
+			damaged = append(damaged, m.state)
 		case fate == "old" && m.backup != nil:
 			disk = m.backup
-			if w.backupEpoch == w.model.epoch {
-				in.complete++
+			if m.backupState.epoch == m.state.epoch {
+				intact = append(intact, m.backupState)
 			}
 		default:
-			in.complete++
+			intact = append(intact, m.state)
 			in.current++
 		}
 		disks = append(disks, disk)
 	}
+	in.damaged = len(damaged) > 0
+	in.hasQuorum = w.model.mayShowQuorum(intact, damaged)
 	w.stopClients()
 	for i, m := range w.machines {
-		m.cutPower(disks[i])
+		w.cutPower(m, disks[i])
 	}
 	return in
 }
@@ -204,6 +232,7 @@ var (
 // restoreCluster plays a power cut and the guide's restore.
 func (w *world) restoreCluster(s step) {
 	history := w.model.history
+	hadLoneVoter := len(w.machines) > 1 && len(lastOf(w.model.configurations)) == 1
 	in := w.failAllNodes(s)
 	sleepUntilEvening(s.number("days", 0))
 	for _, m := range w.machines {
@@ -226,6 +255,7 @@ func (w *world) restoreCluster(s step) {
 	w.connectObserver()
 	w.model.history = nil
 	w.observePolicy(false)
+	w.noteEpoch()
 	lostAt := w.model.firstLostChange(history, w.observeSecret())
 	w.model.secretWrites = nil
 	reportsLoss := lossRow.MatchString(out.text)
@@ -234,5 +264,7 @@ func (w *world) restoreCluster(s step) {
 	check(os.RemoveAll(repairFile))
 	w.noteEvent("a restore", true)
 	w.noteEvent("a loss", lostAt > 0)
+	w.noteEvent("a restore after a lone voter", hadLoneVoter)
+	w.noteEvent("a loss after a lone voter", hadLoneVoter && lostAt > 0)
 	w.noteEvent("an unreported loss", lostAt > 0 && !reportsLoss)
 }

@@ -135,6 +135,8 @@ type model struct {
 	counter          int
 	secret           int           // values are numbered from 1, in the order of their writes; 0 if there is none
 	secretWrites     []secretWrite // of this epoch
+	configurations   []voters      // of this epoch
+	boots            int           // counts the nodes' boots
 }
 
 func newModel() *model {

@@ -146,23 +146,22 @@ func today() string { return time.Now().UTC().Format(time.DateOnly) }
 
 // restoreInputs describes what a restore was given. Times are those of model.clock.
 type restoreInputs struct {
-	nodes    int
-	complete int // the number of undamaged disks of the last epoch, however old
-	current  int // the number of disks that are as the power cut has left them
-	damaged  bool
-	snapshot int // the time of the newest snapshot
-	journals []string
-	declared bool // with --accept-lost-entries
+	nodes     int
+	hasQuorum bool // of undamaged disks of the last epoch, however old
+	current   int  // the number of disks that are as the power cut has left them
+	damaged   bool
+	snapshot  int // the time of the newest snapshot
+	journals  []string
+	declared  bool // with --accept-lost-entries
 }
 
 // signOfLoss names the input from which a restore can tell that entries may be missing. Without one, a quorum of
 // older disks looks the same as a cluster that stopped earlier.
 func (m *model) signOfLoss(in restoreInputs, lostAt int) string {
-	hasQuorum := in.complete > in.nodes/2
 	switch {
-	case !hasQuorum && in.damaged:
+	case !in.hasQuorum && in.damaged:
 		return "damaged disk"
-	case !hasQuorum:
+	case !in.hasQuorum:
 		return "missing disk"
 	case in.declared:
 		return "declaration"

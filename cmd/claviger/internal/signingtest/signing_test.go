@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/tcp"
-	"github.com/claviger/claviger/internal/testing/faulttest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -38,10 +37,11 @@ func playSequence(t *testing.T, play func(*world)) outcome {
 	synctest.Test(t, func(t *testing.T) {
 		t.Chdir(t.TempDir())
 		t.Setenv("PATH", "") // sign without starting ssh-keygen
-		t.Cleanup(tcp.Replace(new(faulttest.Network)))
+		t.Cleanup(tcp.Replace(&w.network))
 		w.ctx = t.Context()
 		defer func() {
 			w.stopClients()
+			w.network.refuses.Store(true)
 			for _, m := range w.machines {
 				m.stopNode()
 			}
@@ -119,6 +119,9 @@ func TestSequences(t *testing.T) {
 		if counts[event] == 0 && *seedCount >= fixedSeeds {
 			t.Errorf("no sequence had %s", event)
 		}
+	}
+	if counts["a lone voter"] == 0 && *seedCount >= 6*fixedSeeds { // the fixed seeds have one node; see lone-voter.txt
+		t.Error("no sequence had a lone voter")
 	}
 }
 

@@ -19,6 +19,8 @@ var eventSteps = map[string]func(*world, step){
 	"snapshot": (*world).takeSnapshot,
 	"backup":   (*world).backUpDisks,
 	"down":     (*world).failNode,
+	"stop":     (*world).stopCleanly,
+	"return":   (*world).returnNode,
 	"restore":  (*world).restoreCluster,
 	"midnight": (*world).passMidnight,
 	"repair":   (*world).playRepairRound,

@@ -37,13 +37,13 @@ type world struct {
 	model        *model
 	commandStart time.Time
 
-	hardware    *sim.World
-	machines    []*machine
-	observer    *client.Client
-	servers     map[string]func() // stops the 'claviger api' of a key
-	snapshot    string
-	snapshotAt  int
-	backupEpoch uint64
+	hardware   *sim.World
+	network    network
+	machines   []*machine
+	observer   *client.Client
+	servers    map[string]func() // stops the 'claviger api' of a key
+	snapshot   string
+	snapshotAt int
 
 	commits   map[string]document
 	values    int      // the number of secret values so far
