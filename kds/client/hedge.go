@@ -27,6 +27,7 @@ type hedging struct {
 	raised     time.Duration  // the delay after the last useless hedge
 	raisedAt   time.Time
 	slowAt     time.Time // of the last slow answer; see noteLatency
+	verySlowAt time.Time // of the last answer that took firstHedgeDelay or longer
 }
 
 // connect opens a plain connection, and notes meanwhile that the endpoint has not accepted it.
@@ -69,13 +70,14 @@ func (h *hedging) delay() time.Duration {
 }
 
 // noteLatency keeps a short stall of a saturated cluster from starting a handshake in every client. An answer that took firstHedgeDelay
-// or longer ends the longer wait, so a host cannot keep its clients by slowing down step by step.
+// or longer ends the longer wait for hedgeHalfLife, so a host cannot keep its clients by alternating slow and very slow answers.
 func (h *hedging) noteLatency(took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if took >= firstHedgeDelay {
 		h.slowAt = time.Time{}
-	} else if took >= connectDelay {
+		h.verySlowAt = time.Now()
+	} else if took >= connectDelay && time.Since(h.verySlowAt) > hedgeHalfLife {
 		h.slowAt = time.Now()
 	}
 }
