@@ -112,6 +112,23 @@ func TestBadTermsStopNoSurvivor(t *testing.T) {
 	})
 }
 
+// A swap would give slot b the machine that a has left, although the operators have signed for another one.
+func TestRecoveryDoesNotSwapAgainstItsTerms(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b")
+		l.awaitReplication()
+		r, machine := l.recoveryFromDisks(l.crashAll()), l.launchEnclave("cloud", nodeImage)
+		l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "b", PlatformID: l.platformOf(machine)})
+		cfg := l.recoverConfig("a", r)
+		cfg.TEE = machine
+		if err := l.runRefusedNode(cfg); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "assigns this machine to slot b") {
+			t.Errorf("refused with %v, want a refusal of the terms", err)
+		}
+	})
+}
+
 // The archive of a replaced boot becomes readable only after the survivor has stopped, so the operators could not declare that boot's fate.
 // The recovery must still succeed with their first statement.
 func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
 func clusterJoinCommand(s *cli.Streams) *cobra.Command {
@@ -38,6 +39,9 @@ A node that restarts before it has joined needs a new ticket.` + howToSign,
 				}
 				if m, err := clusterstatus.MemberInSlot(c, slot); err == nil {
 					says = append(says, fmt.Sprintf("this replaces server %s, incarnation %d, which holds the slot now", m.ServerID, m.Incarnation))
+					if m.Admitted == 0 && c.Level >= state.LevelSwaps {
+						says = append(says, "if that platform has another slot that has not rejoined since the recovery, the two slots swap their machines")
+					}
 				}
 				return ticket, says, nil
 			})

@@ -62,7 +62,8 @@ writes. Even without it, the statement assumes lost entries unless a planned sto
 that there are none.
 
 The other nodes rejoin on their previous machines. The old join key is revoked, so to use other machines, set a new one
-(--moves-by and --moves-allow) or assign machines to slots (--machine).
+(--moves-by and --moves-allow) or assign machines to slots (--machine). If the recovering node runs on the machine of
+another slot, that slot gets the recovering slot's previous machine. Use --machine to give it a different one.
 
 Without --key, the command changes nothing. To sign, pass --key and --statement with the hash that you reviewed. A
 majority of the operators, and at least the threshold, must sign. Each passes the same flags, and the previous signer's

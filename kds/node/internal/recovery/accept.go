@@ -237,14 +237,33 @@ func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedSta
 	}
 	accepted.evidence = evidence
 	members := accepted.sourceView.Members
+	platform := verified.Claims().Platform.ID()
 	if terms := accepted.termsEntry(); terms != nil {
 		members, err = h.Outcome.Machine.TryTerms(accepted.statement, terms)
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrRefused, err)
 		}
+		if err := checkTermsKeepPlatform(terms, r.Slot, platform); err != nil {
+			return err
+		}
 	}
-	accepted.incarnation, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID(), r.Level)
+	accepted.incarnation, err = incarnationIn(members, r.Slot, platform, r.Level)
 	return err
+}
+
+// checkTermsKeepPlatform refuses terms that assign this boot's machine to another slot. A swap would then give that slot
+// a different machine than the operators have signed for.
+func checkTermsKeepPlatform(entry *state.RecoverTerms, slot string, platform [32]byte) error {
+	terms, err := api.ParseRecoveryTerms(entry.Terms)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrRefused, err)
+	}
+	for _, m := range terms.Machines {
+		if m.PlatformID == platform && m.Slot != slot {
+			return fmt.Errorf("%w: --machine assigns this machine to slot %s, but it recovers slot %s", ErrRefused, m.Slot, slot)
+		}
+	}
+	return nil
 }
 
 // termsEntry returns the log entry for the recovery's terms, which say how the other nodes rejoin, or nil if no terms came
