@@ -177,8 +177,9 @@ func (d *demotions) confirmSilence(ctx context.Context, silent raftstore.ServerI
 	return errMayBeRunning
 }
 
-// witnessSilence returns nil if nothing accepts a connection at the member's address. A failed handshake would not show a
-// crash: anybody can keep a listener busy, and this node refuses a running member whose TCB is outdated.
+// witnessSilence returns nil if nothing accepts a connection at the member's address, or if a new boot waits there for
+// its admission. A failed handshake would not show a crash: anybody can keep a listener busy, and this node refuses a
+// running member whose TCB is outdated.
 func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) error {
 	members := d.replica.members()
 	at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.ID == id })
@@ -191,7 +192,10 @@ func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) e
 	if err != nil {
 		return ctx.Err() // nil unless this node has cancelled the attempt
 	}
-	conn.Close()
+	defer conn.Close()
+	if errors.Is(checkKeyProof(dialCtx, conn, id), errOtherJoiner) {
+		return nil
+	}
 	return errMayBeRunning
 }
 

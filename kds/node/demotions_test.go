@@ -205,3 +205,20 @@ func TestNoticeWaitsForAChangeInProgress(t *testing.T) {
 		}
 	})
 }
+
+// A crashed node has returned at its address on another machine, and waits for a ticket.
+func TestWaitingSuccessorDoesNotKeepACrashedVote(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.startNodes("a", "b", "c")
+		key := s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
+		nodes := s.leaderFirst()
+		s.crash(nodes[1])
+		cfg := s.nodeConfig(nodes[1].slot, s.launchEnclave("machine-new", nodeImage))
+		cfg.PeerListen = nodes[1].PeerAddr()
+		s.runNewNode(cfg)
+		s.stopAtOnce(nodes[2])
+		s.expectService(key, 1)
+	})
+}

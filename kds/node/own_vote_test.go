@@ -377,17 +377,16 @@ func TestJoinerThatIsStoppedGivesUpItsVote(t *testing.T) {
 		key := s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
 		cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
 		cfg.APIAdvertise = cfg.APIListen
-		promoted, proceed := make(chan struct{}), make(chan struct{})
+		promoted, stopped := make(chan struct{}), make(chan struct{})
 		cfg.BeforeAPI = func() error {
 			close(promoted)
-			<-proceed
-			return nil
+			<-stopped
+			return context.Canceled
 		}
 		joiner := s.runNewNode(cfg)
 		<-promoted
 		joiner.stop()
-		<-joiner.life.ctx.Done()
-		close(proceed)
+		close(stopped)
 		<-joiner.done
 		s.expectService(key, 1)
 

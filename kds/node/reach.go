@@ -29,7 +29,10 @@ const reachLabel = "claviger/reach/v1"
 
 const reachCheckTimeout = 2 * time.Second // for a peer's TLS hello, and again for the rest of the handshake
 
-var errNoProof = errors.New("node: no proof of the joiner's key at its peer address")
+var (
+	errNoProof     = errors.New("node: no proof of the joiner's key at its peer address")
+	errOtherJoiner = fmt.Errorf("%w: another joiner answers there", errNoProof)
+)
 
 // checkJoinerReachable connects to the peer address that the joiner has named over its attested channel. Details of a
 // failure go only to this node's log. The joiner's host chooses the address, and must not be able to scan this node's
@@ -67,8 +70,11 @@ func checkKeyProof(ctx context.Context, conn net.Conn, key [32]byte) error {
 		NextProtos:         []string{reachLabel},
 		InsecureSkipVerify: true, // there is no CA: VerifyConnection checks the known key
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			if cs.NegotiatedProtocol != reachLabel || sha256.Sum256(cs.PeerCertificates[0].RawSubjectPublicKeyInfo) != key {
+			if cs.NegotiatedProtocol != reachLabel {
 				return errNoProof
+			}
+			if sha256.Sum256(cs.PeerCertificates[0].RawSubjectPublicKeyInfo) != key {
+				return errOtherJoiner
 			}
 			return nil
 		},

@@ -27,6 +27,9 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.serveAdmin()
 	if err := n.enterCluster(life.ctx); err != nil {
+		if ctx.Err() != nil {
+			<-life.ctx.Done() // the node may still be giving up its vote
+		}
 		return life.runResult(err)
 	}
 
