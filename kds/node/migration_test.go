@@ -70,6 +70,24 @@ var migrationEvents = map[string]migrationEvent{
 		s.restore(s.fromSurvivors(s.down, []*runningNode{s.vm("c").node}, nil))
 		s.startVMs("c:c")
 	}},
+	"One node has crashed, and another then stops cleanly": {run: func(s *migrationSite) {
+		s.crashVMs("a")
+		s.stopVMs("b")
+		s.startVMs("a:new-a", "b:new-b")
+	}},
+	"One node has stopped cleanly, and another then crashes": {run: func(s *migrationSite) {
+		s.stopVMs("a")
+		s.crashVMs("b")
+		s.startVMs("a:new-a", "b:new-b")
+		s.restore(s.fromSurvivors(s.down, []*runningNode{s.vm("c").node}, nil))
+		s.startVMs("c:c")
+	}},
+	"The only voter crashes": {run: func(s *migrationSite) {
+		s.stopVMs("a", "b")
+		s.crashVMs("c")
+		s.startVMs("a:a", "b:b", "c:c")
+		s.restore(s.recoveryFromDisks(s.down))
+	}},
 	"All nodes stop cleanly": {run: func(s *migrationSite) {
 		s.stopVMs("a", "b", "c")
 		s.startVMs("a:a", "b:b", "c:c")

@@ -17,8 +17,8 @@ func clusterLeaveOnStopCommand(s *cli.Streams) *cobra.Command {
 	var on, off bool
 	cmd := &cobra.Command{
 		Use: "leave-on-stop", Short: "Choose whether a node gives up its vote when it stops, as an operator",
-		Long: `With this setting on, a node that stops cleanly gives up its vote, and keeps its slot. The cluster then continues as long as one
-node runs. While only one node votes, new writes are stored only on its disk, and are lost if that disk fails.
+		Long: `With this setting on, a node that stops cleanly gives up its vote, and keeps its slot. The cluster then continues even if all
+nodes but one stop cleanly. While only one node votes, new writes are stored only on its disk, and are lost if that disk fails.
 With the setting off, a stopped node still counts for the quorum, so two clean stops end a cluster of three until it is restored.
 
 A new cluster has the setting on. A cluster from release 0.12.0 or earlier has it off, and needs all nodes updated before you can
@@ -47,7 +47,7 @@ turn it on. Without --on or --off, the command shows the setting. A recovery kee
 func describeLeaveOnStop(on bool) []string {
 	if on {
 		return []string{
-			"a node that stops cleanly gives up its vote, so the cluster continues as long as one node runs",
+			"a node that stops cleanly gives up its vote, so the cluster continues even if all nodes but one stop cleanly",
 			"while only one node votes, new writes are on one disk, and are lost if that disk fails",
 		}
 	}

@@ -44,7 +44,7 @@ func TestMayStopWithDepartures(t *testing.T) {
 		{nodes: "vvl", slot: "a", maxDown: 2, want: oneDisk},
 		{nodes: "vvl", slot: "b", maxDown: 2, off: true, want: "no:"},
 		{nodes: "vvl", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
-		{nodes: "vvc", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "vvc", slot: "b", maxDown: 2, want: "no:"}, // c may be frozen, and would then keep its vote
 		{nodes: "vvc", slot: "b", maxDown: 2, off: true, want: "no:"},
 		{nodes: "vvs", slot: "b", maxDown: 2, want: "the disk or the network of c"},
 		{nodes: "vv", slot: "b", maxDown: 1, want: "no:"},
@@ -52,13 +52,13 @@ func TestMayStopWithDepartures(t *testing.T) {
 		{nodes: "v", slot: "a", maxDown: 9, want: "no:"},
 		{nodes: "vll", slot: "a", maxDown: 9, want: "it is the last voter"},
 		{nodes: "vjl", slot: "a", maxDown: 9, want: "it is the last voter"},
-		{nodes: "vll", slot: "b", maxDown: 1, want: "another node is unavailable; wait for an answer from c"},
-		{nodes: "vll", slot: "b", maxDown: 2, want: oneDisk},
+		{nodes: "vll", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others"},
 		{nodes: "vcc", slot: "b", maxDown: 9, want: "no:"}, // the leader has not noticed yet
 		{nodes: "vvvvl", slot: "b", maxDown: 1, want: "another node is unavailable; wait for an answer from e"},
 		{nodes: "vvlll", slot: "b", maxDown: 3, want: "another node is unavailable"},
 		{nodes: "vvlll", slot: "b", maxDown: 4, want: oneDisk},
-		{nodes: "vvvcc", slot: "b", maxDown: 3, want: "but only cleanly, so that it gives up its vote"},
+		{nodes: "vvvcc", slot: "b", maxDown: 3, want: "no:"},
+		{nodes: "vvvcl", slot: "b", maxDown: 3, want: "but only cleanly, so that it gives up its vote"},
 	} {
 		view := departuresView(c.nodes)
 		view.LeaveOnStop = !c.off

@@ -177,15 +177,11 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 
 	// Whether the node would be admitted again matters only if the cluster has its vote now.
 	isWorkingVoter := m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() })
-	// The node can give up its vote if a quorum is working now. The leader first takes the votes of silent nodes, but
-	// not those of slow ones, on which the smaller quorum could then depend.
-	workingNow := others.healthy
-	if isWorkingVoter {
-		workingNow++
-	}
+	// The node can give up its vote if the other voters are then a working quorum. The leader may also take the votes of
+	// silent nodes, but only of those that accept no connections, which this command cannot know.
 	othersAreSettled := leaving == 0 && len(others.notReplicating) == 0 && len(others.behind) == 0
-	canLeave := c.LeaveOnStop && others.healthy > 0 && othersAreSettled && 2*workingNow > len(c.Voters)
-	mayRelyOnLeaving := canLeave && (maxUnavailable > 1 || c.HasStopped(slot))
+	canLeave := c.LeaveOnStop && m.Voter && othersAreSettled && 2*others.healthy > len(c.Voters)-1
+	mayRelyOnLeaving := canLeave && maxUnavailable > 1
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -198,6 +194,10 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 			connect.RecoveryPage)
 	case connect.LoneVoter(&c.Cluster) == slot:
 		return refuse(stopQuorum, "it is the last voter, so the cluster would need a restore%s", waitAdvice)
+	case c.LeaveOnStop && c.HasStopped(slot): // otherwise two stopped nodes would wait for each other
+		stop.May = true
+		stop.Reason = stopReady
+		return stop, nil
 	case others.healthy < quorum && !mayRelyOnLeaving:
 		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)
 	case staleDays > 0 && isWorkingVoter:

@@ -40,6 +40,7 @@ func TestCommandsAfterMigrations(t *testing.T) {
 	c.name = a.name
 	c.bootDaemon()
 	must(t, c.Await("slot a; start this node on a machine that has no slot"))
+	l.wantOutput(0, "start this node on a machine that has no slot", apply+" --dry-run")
 
 	// It moves to a free machine with its disk, and gets a new address there. That needs no signature.
 	c.Stop()

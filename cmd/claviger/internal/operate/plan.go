@@ -270,6 +270,9 @@ func (p *plan) planStarts(machines []*machine) {
 	for _, m := range machines {
 		if m.problem == nil && !m.isServing() {
 			p.addStep(func(ctx context.Context) error { return p.startMachine(ctx, m) }, "configure and start %s at %s", m, m.Host)
+			if p.dryRun && m.Status.Problem != "" { // a real run reports it if the node does not become ready
+				p.Streams.Notice(fmt.Sprintf("%s reports %+.1000q", m, m.Status.Problem))
+			}
 		}
 	}
 }

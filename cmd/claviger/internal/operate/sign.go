@@ -68,7 +68,7 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 	}
 	p.printProgress("      %s", strings.Join(st.Says, "\n      "))
 	for _, text := range cluster.WarningTexts(st.Warnings) {
-		p.printProgress("      WARNING: %s", text)
+		p.Streams.Notice("warning: " + text)
 	}
 	if len(p.operatorKeys) == 0 {
 		return errNeedsSignatures
