@@ -138,8 +138,8 @@ type Request struct {
 
 	// A repair collects the signatures of a whole chain of statements before it sends them.
 	Chain     []plan.Step
-	Approvals map[string][]byte // the signatures that the statement has so far, by key
-	Chosen    bool              // the signer has asked for this step with a flag or an answer
+	Approvals map[string][]byte       // the signatures that the statement has so far, by key
+	AsksFor   func(access.Right) bool // whether the signer has asked for a right with a flag or an answer
 }
 
 // Verdict is the result of a check. Ends and Warnings are complete even after a refusal.
@@ -173,7 +173,8 @@ const (
 type Refusal struct {
 	error
 	Code    string
-	Removal api.ID // the statement that the signer has yet to decide about, if any
+	Removal api.ID       // the statement that the signer has yet to decide about, if any
+	Right   access.Right // one that would return although nobody has asked for it, if any
 }
 
 // Reason implements cli.Reasoned.

@@ -15,6 +15,7 @@ import (
 func (c *check) checkReturns() {
 	var refused Warnings
 	var undecided api.ID
+	var unasked access.Right
 	for _, right := range c.gained {
 		returns := false
 		for _, removal := range c.removals {
@@ -24,10 +25,11 @@ func (c *check) checkReturns() {
 			returns = true
 			warning := Warning{Code: WarnBringsBack, Text: c.describeReturn(right, removal)}
 			c.Warnings.Add(warning)
-			if c.mayUndo(removal) {
+			if c.mayUndo(removal, right) {
 				continue
 			}
 			refused.Add(warning)
+			unasked = right
 			if removal.Fate == plan.Uncertain {
 				undecided = removal.ID
 			}
@@ -47,6 +49,7 @@ func (c *check) checkReturns() {
 	if len(reasons) > 0 {
 		refusal := refusef(CodeOutdated, refusalsOfReturns[c.Source], c.Reference, strings.Join(reasons, "\n"))
 		refusal.Removal = undecided
+		refusal.Right = unasked
 		c.refuse(refusal)
 	}
 }
@@ -98,12 +101,13 @@ var refusalsOfReturns = map[Source]string{
 }
 
 // mayUndo reports whether somebody has asked for the return of a removed right.
-func (c *check) mayUndo(removal plan.Removal) bool {
+func (c *check) mayUndo(removal plan.Removal, right access.Right) bool {
 	if c.Source != FromJournal {
 		return c.Source == FromPerson
 	}
 	isOpenQuestion := removal.Fate == plan.Uncertain
-	return removal.Waived || removal.Fate == plan.Unapplied || (c.Chosen && !isOpenQuestion)
+	isAsked := c.AsksFor != nil && c.AsksFor(right)
+	return removal.Waived || removal.Fate == plan.Unapplied || (isAsked && !isOpenQuestion)
 }
 
 func (c *check) describeReturn(right access.Right, removal plan.Removal) string {

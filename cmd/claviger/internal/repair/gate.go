@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -45,16 +46,20 @@ func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, err
 func (c *command) checkChain(g *gate.Gate, steps []plan.Step) (_ []plan.Step, verdicts []*gate.Verdict) {
 	for i, step := range steps {
 		decisive := decisiveStep(steps, i)
+		asksFor := func(right access.Right) bool {
+			_, missing := g.History.MissingAnswer(decisive, right, c.options)
+			return !missing || decisive.ExceedsJournal() // the latter needs --handover-unsafe
+		}
 		verdict := g.Check(gate.Request{
 			Statement: &step.Statement,
 			Source:    gate.FromJournal,
 			Chain:     steps,
 			Approvals: step.Signatures,
-			Chosen:    c.options.Repeat[decisive.ID] || decisive.ExceedsJournal(), // the latter needs --handover-unsafe
+			AsksFor:   asksFor,
 		})
 		_, err := verdict.Clearance()
 		if refusal, ok := errors.AsType[*gate.Refusal](err); ok {
-			c.report.Tasks = append(c.report.Tasks, c.decisionTask(refusal, decisive))
+			c.report.Tasks = append(c.report.Tasks, c.decisionTask(g.History, refusal, decisive))
 			return c.checkChain(g, steps[:i])
 		}
 		verdicts = append(verdicts, verdict)
@@ -71,16 +76,20 @@ func decisiveStep(steps []plan.Step, i int) plan.Step {
 	return steps[i]
 }
 
-func (c *command) decisionTask(refusal *gate.Refusal, step plan.Step) plan.Task {
+func (c *command) decisionTask(h *plan.History, refusal *gate.Refusal, step plan.Step) plan.Task {
 	says := strings.Split(refusal.Error(), "\n")
 	isQuestion := slices.ContainsFunc(c.report.Questions, func(q stepReport) bool { return q.ID == refusal.Removal })
+	unanswered, _ := h.MissingAnswer(step, refusal.Right, c.options)
 	switch {
 	case refusal.Removal.IsZero() && step.Kind == govern.Create: // skipping it would give up the policy and all its keys
 		says = append(says, fmt.Sprintf("the removal can only be repeated when the policy exists again. So add --repeat %.*s, "+
 			"and then make the removal at once with 'claviger key' or 'claviger policy'", idDigits, step.ID))
+	case refusal.Removal.IsZero() && unanswered.IsZero():
+		says = append(says, fmt.Sprintf("no lost statement grants that. Make the changes that you want with 'claviger policy', "+
+			"and skip this step with --skip %.*s instead of --repeat", idDigits, step.ID))
 	case refusal.Removal.IsZero():
 		says = append(says, fmt.Sprintf("to do that on purpose, add --repeat %.*s. Otherwise make the removals of "+
-			"the lost statements with 'claviger policy', and add --skip %.*s", idDigits, step.ID, idDigits, step.ID))
+			"the lost statements with 'claviger policy', and add --skip %.*s", idDigits, unanswered, idDigits, unanswered))
 	case refusal.Code == gate.CodeOutdated || isQuestion:
 		says = append(says, fmt.Sprintf("the removal may have been applied, so the rest of the repair waits for the journal "+
 			"of its last signer, or for your answer: --repeat %.*s keeps the removal, and --skip %.*s gives it up",
@@ -89,7 +98,7 @@ func (c *command) decisionTask(refusal *gate.Refusal, step plan.Step) plan.Task 
 		says = append(says, fmt.Sprintf("if only another approver's journal has it, give it up with --skip %.*s",
 			idDigits, refusal.Removal))
 	}
-	return plan.Task{ID: cmp.Or(refusal.Removal, step.ID), Kind: "removal", Says: says}
+	return plan.Task{ID: cmp.Or(refusal.Removal, unanswered, step.ID), Kind: "removal", Says: says}
 }
 
 // keepEvidence copies what other journals prove about lost statements, and the signer's answers about them, into the

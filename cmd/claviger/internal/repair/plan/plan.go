@@ -52,6 +52,11 @@ type Options struct {
 // trusts reports whether a statement counts as having been applied.
 func (o Options) trusts(r *record) bool { return r.certain || o.Repeat[r.id] || o.Applied[r.id] }
 
+// repeatsChange reports whether r is a lost change of the document that a plan includes.
+func (o Options) repeatsChange(r *record) bool {
+	return r.Kind == govern.Change && r.isLost() && o.trusts(r) && !o.Skip[r.id]
+}
+
 // Plan lists what is needed to repair a policy.
 type Plan struct {
 	Steps      []Step
@@ -93,7 +98,7 @@ func (h *History) Plan(o Options) *Plan {
 func (h *History) findMergedChanges(step Step, o Options) (ids []api.ID) {
 	before, after := access.Of(step.Before), access.Of(step.Document)
 	for _, r := range h.records {
-		if r.Kind != govern.Change || !r.isLost() || !o.trusts(r) || o.Skip[r.id] {
+		if !o.repeatsChange(r) {
 			continue
 		}
 		from, to := access.Of(r.base()), access.Of(r.Document)
@@ -104,6 +109,22 @@ func (h *History) findMergedChanges(step Step, o Options) (ids []api.ID) {
 		}
 	}
 	return ids
+}
+
+// MissingAnswer returns the lost statement that the approver must still choose to repeat, before a step may bring back a
+// removed right. A step merges several changes, and an answer about one of them does not ask for what only another has.
+// The id is zero if no lost change has the right, so that no answer can ask for it.
+func (h *History) MissingAnswer(step Step, right access.Right, o Options) (id api.ID, missing bool) {
+	isMerged := step.Kind == govern.Change && access.Of(step.Document).Covers(right)
+	if !o.Repeat[step.ID] || !isMerged {
+		return step.ID, !o.Repeat[step.ID]
+	}
+	for _, r := range slices.Backward(h.records) {
+		if o.repeatsChange(r) && access.Of(r.Document).Covers(right) {
+			return r.id, !o.Repeat[r.id]
+		}
+	}
+	return api.ID{}, true
 }
 
 // planner builds one Plan. Its restore methods that return a bool report whether planning can go on to the next stage.
