@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 //   - An address that has not accepted the TCP connection gets connectDelay. It is probably gone, or behind a firewall.
 //   - A node that is connected gets firstHedgeDelay, or more if asking another node has recently not been faster.
 //   - A node gets at least saturatedHedgeDelay right after a slow answer, because its cluster is probably saturated.
+//     That ends after about hedgeHalfLife, until a call has tried another node.
 const (
 	connectDelay    = 250 * time.Millisecond // as in RFC 8305
 	firstHedgeDelay = time.Second
@@ -26,8 +28,10 @@ type hedging struct {
 	connecting map[string]int // the number of unfinished TCP connections, by endpoint
 	raised     time.Duration  // the delay after the last useless hedge
 	raisedAt   time.Time
-	slowAt     time.Time // of the last slow answer; see noteLatency
-	verySlowAt time.Time // of the last answer that took firstHedgeDelay or longer
+
+	isSlow       bool      // the last answer took connectDelay or longer
+	slowAt       time.Time // of the last slow answer
+	patientUntil time.Time // slow answers lengthen the wait until then
 }
 
 // connect opens a plain connection, and notes meanwhile that the endpoint has not accepted it.
@@ -60,7 +64,7 @@ func (h *hedging) delay() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delay := firstHedgeDelay
-	if !h.slowAt.IsZero() && time.Since(h.slowAt) < firstHedgeDelay {
+	if h.isSlow && time.Since(h.slowAt) < firstHedgeDelay && time.Now().Before(h.patientUntil) {
 		delay = saturatedHedgeDelay
 	}
 	if h.raised == 0 {
@@ -69,17 +73,20 @@ func (h *hedging) delay() time.Duration {
 	return max(h.raised>>(time.Since(h.raisedAt)/hedgeHalfLife), delay)
 }
 
-// noteLatency keeps a short stall of a saturated cluster from starting a handshake in every client. An answer that took firstHedgeDelay
-// or longer ends the longer wait for hedgeHalfLife, so a host cannot keep its clients by alternating slow and very slow answers.
-func (h *hedging) noteLatency(took time.Duration) {
+// noteLatency keeps a saturated cluster from starting a handshake in every client. Only a hedged request or a quiet period
+// renews the patience, so a host cannot keep its clients by answering slowly. Its length is random, so that a fleet does not
+// hedge at once.
+func (h *hedging) noteLatency(took time.Duration, hasHedged bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if took >= firstHedgeDelay {
-		h.slowAt = time.Time{}
-		h.verySlowAt = time.Now()
-	} else if took >= connectDelay && time.Since(h.verySlowAt) > hedgeHalfLife {
-		h.slowAt = time.Now()
+	h.isSlow = took >= connectDelay
+	if !h.isSlow {
+		return
 	}
+	if hasHedged || time.Since(h.slowAt) > hedgeHalfLife {
+		h.patientUntil = time.Now().Add(hedgeHalfLife/2 + rand.N(hedgeHalfLife))
+	}
+	h.slowAt = time.Now()
 }
 
 // noteUselessHedge raises the delay, because the cluster is slow as a whole, and the extra requests and handshakes only add to that.
@@ -138,7 +145,6 @@ func (t *hedgeTimer) check() time.Duration {
 // was asked earlier had not answered yet.
 func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
 	took := time.Since(t.began)
-	t.noteLatency(took)
 	if t.hasHedged && !overtook && endpoint != t.endpoint {
 		t.noteUselessHedge(min(2*t.first, t.limit/2))
 		return true

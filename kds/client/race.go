@@ -91,6 +91,9 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 		}
 		overtook := picker.running[0] != a.endpoint
 		done, err := c.handleAnswer(ctx, cl, picker, a, onFailure)
+		if done && err == nil && !overtook && !probing { // otherwise the time says nothing about the cluster's load
+			c.hedging.noteLatency(time.Since(timer.began), timer.hasHedged)
+		}
 		if done && err == nil && timer.noteSuccess(a.endpoint, overtook) {
 			// Another node gets the longer wait. Otherwise a host could answer just after each hedge, and keep its clients.
 			c.endpoints.putLast(a.endpoint)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -102,8 +103,8 @@ func TestSlowAnswerDelaysOnlyTheNextHedge(t *testing.T) {
 		"a quick answer":      {[]time.Duration{slow / 2}, 0, firstHedgeDelay},
 		"a slow answer":       {[]time.Duration{slow}, 0, saturatedHedgeDelay},
 		"an old answer":       {[]time.Duration{slow}, time.Second, firstHedgeDelay},
-		"alternating answers": {[]time.Duration{slow, firstHedgeDelay + slow, slow}, 0, firstHedgeDelay},
-		"ever slower answers": {[]time.Duration{slow, firstHedgeDelay + slow}, 0, firstHedgeDelay},
+		"ever slower answers": {[]time.Duration{slow, firstHedgeDelay + slow}, 0, saturatedHedgeDelay},
+		"slow for too long":   {slices.Repeat([]time.Duration{slow}, int(2*hedgeHalfLife/slow)), 0, firstHedgeDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
