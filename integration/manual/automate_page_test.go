@@ -27,8 +27,8 @@ func TestAutomatePage(t *testing.T) {
 	const page = "docs/how-to/automate.md"
 	for _, name := range []string{"revoke.py", "ci-job.sh", "workflow.yml"} {
 		code := repo.ReadFile(t, "examples/automate/"+name)
-		if !strings.Contains(repo.ReadFile(t, page), "\n"+code+"```") {
-			t.Errorf("the page does not show %s as it is", name)
+		if !strings.Contains(repo.ReadFile(t, page), "](../../examples/automate/"+name+")") {
+			t.Errorf("the page does not link to %s", name)
 		}
 		r.writeFile(name, []byte(code))
 	}
