@@ -55,8 +55,8 @@ func TestProxyPage(t *testing.T) {
 	page, listen := repo.ReadFile(t, "docs/how-to/proxy.md"), harness.Address(t)
 	for _, name := range []string{"call.py", "Call.java"} {
 		code := repo.ReadFile(t, "examples/callers/"+name)
-		if name == "call.py" && !strings.Contains(page, "\n"+code+"```") { // the page only links to the other
-			t.Errorf("the page does not show %s as it is", name)
+		if !strings.Contains(page, "](../../examples/callers/"+name+")") {
+			t.Errorf("the page does not link to %s", name)
 		}
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(texttest.ReplaceOnce(t, code, "127.0.0.1:7410", listen)), 0o600); err != nil {
 			t.Fatal(err)
