@@ -349,5 +349,24 @@ func (k *checker) checkEvaluationAndAdvisories() {
 			TCBDate:    tcb.Date,
 			Hint:       "the platform is affected by security advisories; apply their mitigations, or accept them by name",
 		})
+	} else if lacksUnnamedFixes(tcb) {
+		k.failures = append(k.failures, Failure{
+			Clause:     advisoryToken,
+			Want:       "none but " + strings.Join(k.advisories, " "),
+			Got:        string(tcb.Status) + ", and the collateral does not name all missing fixes",
+			Advisories: tcb.Advisories,
+			TCBDate:    tcb.Date,
+			Hint:       "update the platform's firmware and quoting enclave, and use collateral from version 4 of Intel's API",
+		})
 	}
+}
+
+// lacksUnnamedFixes reports whether a part of a platform is not up to date, and has no advisories that say why. Intel lists
+// none in TCB info of version 2, and none for some levels of quoting enclaves, TDX modules and TDX platforms.
+func lacksUnnamedFixes(tcb *attest.TCBClaims) bool {
+	isUnexplained := func(p *attest.TCBPart) bool {
+		exists := p != nil && p.Status != ""
+		return exists && p.Status != attest.StatusUpToDate && len(p.Advisories) == 0
+	}
+	return len(tcb.Advisories) == 0 || isUnexplained(&tcb.Platform) || isUnexplained(&tcb.QE) || isUnexplained(tcb.Module)
 }

@@ -13,6 +13,15 @@ func TestCollateralTokens(t *testing.T) {
 	behind := func(advisories ...string) func(*attest.Claims) {
 		return func(c *attest.Claims) { c.TCB.Status, c.TCB.Advisories = attest.StatusSWHardeningNeeded, advisories }
 	}
+	// In these cases one part is outdated without advisories, and another part has the accepted advisory.
+	outdated := attest.TCBPart{Status: attest.StatusOutOfDate}
+	unexplained := func(setPart func(*attest.TCBClaims)) func(*attest.Claims) {
+		return func(c *attest.Claims) {
+			c.TCB.Status = attest.StatusOutOfDate
+			c.TCB.Advisories = []string{"INTEL-SA-00615"}
+			setPart(&c.TCB)
+		}
+	}
 	code := "C:" + codeA
 	for _, c := range []struct {
 		text   string
@@ -26,6 +35,11 @@ func TestCollateralTokens(t *testing.T) {
 		{code + " ADVISORY:INTEL-SA-00334 ADVISORY:INTEL-SA-00615", behind("INTEL-SA-00615"), nil},
 		{code + " ADVISORY:INTEL-SA-00334", behind("INTEL-SA-00334", "INTEL-SA-00615"), []string{"ADVISORY"}},
 		{code, behind("INTEL-SA-00615"), nil},
+		{code, behind(), nil},
+		{code + " ADVISORY:INTEL-SA-00615", behind(), []string{"ADVISORY"}},
+		{code + " ADVISORY:INTEL-SA-00615", unexplained(func(t *attest.TCBClaims) { t.Platform = outdated }), []string{"ADVISORY"}},
+		{code + " ADVISORY:INTEL-SA-00615", unexplained(func(t *attest.TCBClaims) { t.QE = outdated }), []string{"ADVISORY"}},
+		{code + " ADVISORY:INTEL-SA-00615", unexplained(func(t *attest.TCBClaims) { t.Module = &outdated }), []string{"ADVISORY"}},
 		{code + " ADVISORY:INTEL-SA-00334", func(c *attest.Claims) { c.TCB.Advisories = []string{"INTEL-SA-00615"} }, nil}, // up to date all the same
 		{code + " GRACE:P14D", func(*attest.Claims) {}, nil},
 	} {
