@@ -1,12 +1,14 @@
 package kds
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"hash/maphash"
 	"maps"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -16,12 +18,9 @@ import (
 // that clearIncidentalClaims names. So a new claim can add a row to the preview, but cannot hide one.
 type evidenceKind struct {
 	policy   [32]byte
-	claims   uint64 // their hash
+	claims   [32]byte // their hash
 	keyBound bool
 }
-
-// kindSeed is secret, so a workload cannot hide another one by choosing claims with the same hash.
-var kindSeed = maphash.MakeSeed()
 
 // rolePCR is the PCR of a Nitro Enclave that measures the IAM role of its parent instance.
 const rolePCR = 3
@@ -65,63 +64,71 @@ func clearIncidentalClaims(c *attest.Claims) {
 	}
 }
 
-func hashValue(v reflect.Value) uint64 {
-	var h maphash.Hash
-	h.SetSeed(kindSeed)
-	writeValue(&h, v)
-	return h.Sum64()
+// hashValue resists collisions, so a workload cannot hide another one by choosing its claims. A seeded hash would not do, because
+// under EGo the host chooses the seeds of package maphash.
+func hashValue(v reflect.Value) [32]byte {
+	buffer := hashBuffers.Get().(*[]byte)
+	defer hashBuffers.Put(buffer)
+	*buffer = appendValue((*buffer)[:0], v)
+	return sha256.Sum256(*buffer)
 }
 
-// writeValue hashes everything that v refers to. A value of variable size begins with its size.
-func writeValue(h *maphash.Hash, v reflect.Value) {
+// hashBuffers saves an allocation in each key release.
+var hashBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// appendValue encodes everything that v refers to. A value of variable size begins with its size.
+func appendValue(b []byte, v reflect.Value) []byte {
 	switch kind := v.Kind(); {
 	case v.CanUint():
-		writeNumber(h, v.Uint())
+		return binary.AppendUvarint(b, v.Uint())
 	case v.CanInt():
-		writeNumber(h, uint64(v.Int()))
+		return binary.AppendVarint(b, v.Int())
 	case kind == reflect.String:
-		writeNumber(h, uint64(v.Len()))
-		h.WriteString(v.String())
-	case kind == reflect.Bool:
-		writeNumber(h, maphash.Comparable(kindSeed, v.Bool()))
-	case kind == reflect.Pointer:
-		writeNumber(h, maphash.Comparable(kindSeed, v.IsNil()))
-		if !v.IsNil() {
-			writeValue(h, v.Elem())
+		return append(appendSize(b, v.Len()), v.String()...)
+	case kind == reflect.Bool, kind == reflect.Pointer:
+		if v.IsZero() {
+			return append(b, 0)
+		}
+		b = append(b, 1)
+		if kind == reflect.Pointer {
+			b = appendValue(b, v.Elem())
 		}
 	case kind == reflect.Array && v.Type().Elem().Kind() == reflect.Uint8:
-		h.Write(v.Bytes())
+		return append(b, v.Bytes()...)
 	case kind == reflect.Array, kind == reflect.Slice:
-		writeNumber(h, uint64(v.Len()))
+		b = appendSize(b, v.Len())
 		for i := range v.Len() {
-			writeValue(h, v.Index(i))
+			b = appendValue(b, v.Index(i))
 		}
 	case v.Type() == reflect.TypeFor[time.Time]():
-		writeNumber(h, uint64(v.Addr().Interface().(*time.Time).Unix()))
+		return binary.AppendVarint(b, v.Addr().Interface().(*time.Time).Unix())
 	case kind == reflect.Struct:
 		for i := range v.NumField() {
-			writeValue(h, v.Field(i))
+			b = appendValue(b, v.Field(i))
 		}
 	case kind == reflect.Map:
-		writeNumber(h, hashMap(v))
+		return appendMap(b, v)
 	default:
-		writeNumber(h, maphash.String(kindSeed, fmt.Sprintf("%#v", v)))
+		return appendValue(b, reflect.ValueOf(fmt.Sprintf("%#v", v)))
 	}
+	return b
 }
 
-// hashMap adds the hashes of a map's entries, so that their order does not matter.
-func hashMap(m reflect.Value) (sum uint64) {
+// appendMap encodes a map's entries in sorted order.
+func appendMap(b []byte, m reflect.Value) []byte {
 	key, value := reflect.New(m.Type().Key()).Elem(), reflect.New(m.Type().Elem()).Elem()
+	entries := make([][]byte, 0, m.Len())
 	for entry := m.MapRange(); entry.Next(); {
 		key.SetIterKey(entry)
 		value.SetIterValue(entry)
-		sum += maphash.Comparable(kindSeed, [2]uint64{hashValue(key), hashValue(value)})
+		entries = append(entries, appendValue(appendValue(nil, key), value))
 	}
-	return sum
+	slices.SortFunc(entries, bytes.Compare)
+	b = appendSize(b, len(entries))
+	for _, entry := range entries {
+		b = append(b, entry...)
+	}
+	return b
 }
 
-func writeNumber(h *maphash.Hash, n uint64) {
-	var raw [8]byte
-	binary.LittleEndian.PutUint64(raw[:], n)
-	h.Write(raw[:])
-}
+func appendSize(b []byte, n int) []byte { return binary.AppendUvarint(b, uint64(n)) }

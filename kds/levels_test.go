@@ -87,7 +87,7 @@ func TestRateLimitsAreSeparateAndBounded(t *testing.T) {
 func TestOlderEvidenceUses(t *testing.T) {
 	t.Parallel()
 	kind := func(policy, svn byte) evidenceKind {
-		return evidenceKind{policy: [32]byte{policy}, claims: uint64(svn)}
+		return evidenceKind{policy: [32]byte{policy}, claims: [32]byte{svn}}
 	}
 	at := func(minute int, releases uint64) *evidenceUse {
 		return &evidenceUse{lastSeen: start.Add(time.Duration(minute) * time.Minute), releases: releases}

@@ -1,7 +1,7 @@
 package kds
 
 import (
-	"hash/maphash"
+	"crypto/sha256"
 	"sync"
 	"time"
 
@@ -33,25 +33,25 @@ func (s *Service) notePresence(ev *api.Evidence, client *bindingClient) {
 
 // presentWorkloads holds the workloads that were recorded in the current interval, so that most polls cost only a lookup.
 type presentWorkloads struct {
-	mu     sync.Mutex
-	since  time.Time
-	hashes map[uint64]bool
+	mu    sync.Mutex
+	since time.Time
+	seen  map[presence]bool
 }
 
-// presenceSeed is secret, so a workload cannot hide another one by choosing a quote with the same hash.
-var presenceSeed = maphash.MakeSeed()
+// presence identifies a workload's requests for one binding. The hash resists collisions, so a workload cannot hide another one.
+type presence struct{ quoteHash, bindingID [32]byte }
 
 // addIfNew reports whether this is the quote's first request for the binding in the current interval.
 func (p *presentWorkloads) addIfNew(quote []byte, bindingID [32]byte, now time.Time) bool {
-	hash := maphash.Bytes(presenceSeed, quote) ^ maphash.Bytes(presenceSeed, bindingID[:])
+	key := presence{quoteHash: sha256.Sum256(quote), bindingID: bindingID}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	intervalEnded := now.Sub(p.since).Abs() >= presenceInterval
-	if p.hashes == nil || intervalEnded || len(p.hashes) >= maxPresent {
-		p.hashes = map[uint64]bool{}
+	if p.seen == nil || intervalEnded || len(p.seen) >= maxPresent {
+		p.seen = map[presence]bool{}
 		p.since = now
 	}
-	known := p.hashes[hash]
-	p.hashes[hash] = true
+	known := p.seen[key]
+	p.seen[key] = true
 	return !known
 }

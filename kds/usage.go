@@ -173,7 +173,7 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 // the same in the reply share a row.
 func listVerdicts(uses []evidenceUse, currentRules, draftRules *govern.Rules) []api.PolicyWitness {
 	rows := []api.PolicyWitness{}
-	rowOf := map[uint64]int{}
+	rowOf := map[[32]byte]int{}
 	for _, use := range uses {
 		// At a later time, max_age could refuse this evidence under both documents, and so hide a loss.
 		w := compareVerdicts(use, currentRules, draftRules, use.lastSeen)

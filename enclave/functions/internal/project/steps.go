@@ -1,7 +1,8 @@
 package project
 
 import (
-	"hash/maphash"
+	"crypto/sha256"
+	"encoding/binary"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/internal/records"
@@ -29,41 +30,41 @@ type step struct {
 	limit      int    // for stepList
 	value      []byte
 	expires    time.Time // zero if the value does not expire
-	resultHash uint64    // the hash of the result that the function saw
+	resultHash [32]byte  // the hash of the result that the function saw
 }
 
 type stepResult struct {
 	value   []byte
 	found   bool
 	keys    []string
-	hash    uint64 // covers everything that the function learns from the step
+	hash    [32]byte // covers everything that the function learns from the step
 	changed bool
 }
 
-// resultSeed is secret, so that an attacker cannot construct another value with the same hash.
-var resultSeed = maphash.MakeSeed()
-
-// apply performs the step in a transaction.
+// apply performs the step in a transaction. It hashes with SHA-256, because a collision would let a transaction commit on a stale
+// read. A seeded hash would not do: under EGo, the host chooses the seeds of package maphash.
 func (s *step) apply(tx *persist.Tx) (r stepResult, err error) {
 	key := []byte(s.key)
 	switch s.kind {
 	case stepGet:
 		r.value, r.found, err = tx.Get(key)
 		if r.found {
-			r.hash = maphash.Bytes(resultSeed, r.value) | 1 // never 0, which stands for a missing key
+			r.hash = sha256.Sum256(r.value) // zeros stand for a missing key
 		}
 	case stepList:
-		var h maphash.Hash
-		h.SetSeed(resultSeed)
+		h := sha256.New()
+		var size [4]byte
 		r.keys = []string{}
 		for k := range tx.KeysAfter(key, []byte(s.after)) {
 			if len(r.keys) >= s.limit {
 				break
 			}
 			r.keys = append(r.keys, string(k))
-			maphash.WriteComparable(&h, string(k))
+			binary.BigEndian.PutUint32(size[:], uint32(len(k)))
+			h.Write(size[:])
+			h.Write(k)
 		}
-		r.hash = h.Sum64()
+		r.hash = [32]byte(h.Sum(nil))
 		err = tx.Err() // after an error, the list may be incomplete
 	case stepPut:
 		r.changed = true
