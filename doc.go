@@ -59,6 +59,8 @@
 //	CLAVIGER_ENDPOINTS    comma-separated addresses of the nodes, if those in the pin have changed
 //	CLAVIGER_WAIT         how long Open waits for the cluster, such as 5m; default until its context ends
 //	CLAVIGER_PCCS         URL of a PCCS for collateral; default Intel's own service
+//	CLAVIGER_PCCS_CA      the PEM text of the PCCS's certificate or of its CA, if that is not a public one
+//	CLAVIGER_AMD_URL      URL of a mirror of AMD's service, which Open needs on SEV-SNP if the host supplies no certificates
 //	CLAVIGER_VSOCK        in a Nitro Enclave: each node's address and vsock port, as in 10.0.1.10:7201=8001
 //	CLAVIGER_NITRO_TPM    1 on an EC2 instance with SEV-SNP, to use NitroTPM instead
 //

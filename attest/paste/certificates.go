@@ -51,11 +51,19 @@ func Chain(raw []byte) ([]byte, error) {
 // may hold the CA of a service or the service's own certificate, alone or in a whole system trust store. Certificates that
 // Go cannot parse are skipped, as long as at least one is usable.
 func Authorities(raw []byte) (*x509.CertPool, error) {
-	ders, err := extractCertificates(raw)
-	if err != nil {
+	pool := x509.NewCertPool()
+	if err := AddAuthorities(pool, raw); err != nil {
 		return nil, err
 	}
-	pool := x509.NewCertPool()
+	return pool, nil
+}
+
+// AddAuthorities is like Authorities, but adds the certificates to an existing pool. After an error, the pool is unchanged.
+func AddAuthorities(pool *x509.CertPool, raw []byte) error {
+	ders, err := extractCertificates(raw)
+	if err != nil {
+		return err
+	}
 	hasUsable := false
 	var lastParseErr error
 	for _, der := range ders {
@@ -69,11 +77,11 @@ func Authorities(raw []byte) (*x509.CertPool, error) {
 	}
 	switch {
 	case hasUsable:
-		return pool, nil
+		return nil
 	case lastParseErr != nil:
-		return nil, formatError("no usable certificate: %w", lastParseErr)
+		return formatError("no usable certificate: %w", lastParseErr)
 	}
-	return nil, formatError("no certificate (-----BEGIN CERTIFICATE-----)")
+	return formatError("no certificate (-----BEGIN CERTIFICATE-----)")
 }
 
 // extractCertificates returns the DER of each certificate in a file.

@@ -64,6 +64,8 @@
 //	CLAVIGER_NITRO_TPM  1 on an EC2 instance with SEV-SNP, to use NitroTPM instead
 //	CLAVIGER_WAIT       how long to wait for the cluster and the database at startup, such as 5m; default no limit
 //	CLAVIGER_PCCS       URL of a PCCS for collateral; default Intel's own service
+//	CLAVIGER_PCCS_CA    the PEM text of the PCCS's certificate or of its CA, if that is not a public one
+//	CLAVIGER_AMD_URL    URL of a mirror of AMD's service for certificates and revocation lists; default AMD's own
 //	CLAVIGER_SIM        world file of the simulator; default claviger-dev/world.json, in this folder or above
 //	CLAVIGER_MACHINE    name of the simulated machine; default the host name
 //	CLAVIGER_SIM_KIND   TEE of the simulated machine: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro; default sgx

@@ -13,7 +13,7 @@ import (
 // The EGo settings and the Gramine manifest give the host only the mounts and environment variables that the threat model lists.
 func TestEnclavesTakeOnlyListedInputsFromTheHost(t *testing.T) {
 	t.Parallel()
-	appSettings := []string{"CLAVIGER_STORE", "CLAVIGER_LISTEN", "CLAVIGER_ENDPOINTS", "CLAVIGER_WAIT", "CLAVIGER_PCCS"}
+	appSettings := []string{"CLAVIGER_STORE", "CLAVIGER_LISTEN", "CLAVIGER_ENDPOINTS", "CLAVIGER_WAIT", "CLAVIGER_PCCS", "CLAVIGER_PCCS_CA"}
 	for file, want := range map[string]struct {
 		mount    string
 		fromHost []string

@@ -1,10 +1,7 @@
 package platform
 
 import (
-	"cmp"
 	"context"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,7 +11,6 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/enclave/snpguest"
@@ -38,7 +34,7 @@ type Collateral struct {
 	// AMDURL is the address from which AMD's revocation lists and certificates are fetched. Empty means AMD's own service.
 	AMDURL string `yaml:"amd_url"`
 	// CAFile holds the trust anchor for the PCCS's TLS certificate. That is either its CA, or the self-signed certificate that the
-	// installation of a PCCS creates. The self-signed one expires after a year, so prefer a CA. Empty means the system's CAs.
+	// installation of a PCCS creates. The self-signed one expires after a year, so prefer a CA. It is trusted beside the system's CAs.
 	CAFile string `yaml:"ca_file"`
 	// Update selects which of Intel's data applies during a TCB recovery: "standard", which is the default, or "early". A cluster never
 	// returns to a lower TCB evaluation number. So once a cluster has used the early data, that data stays in force until the standard
@@ -49,8 +45,10 @@ type Collateral struct {
 	// PlainHTTPUnsafe allows an http:// URL that is not a loopback address. An attacker on the network path can then observe requests,
 	// withhold collateral, and serve collateral that is outdated but still valid.
 	PlainHTTPUnsafe bool `yaml:"plain_http_unsafe"`
-	// Setting is the name under which messages refer to URL, if the value comes from somewhere other than a configuration file.
-	Setting string `yaml:"-"`
+	// CA is the content that CAFile would have, for a program that has no such file.
+	CA string `yaml:"-"`
+	// Names are the names under which messages refer to the settings, if they come from somewhere other than a configuration file.
+	Names SettingNames `yaml:"-"`
 	// InMemory allows an empty Dir, for a program without a data directory. Collateral is then fetched again after each start.
 	InMemory bool `yaml:"-"`
 }
@@ -65,9 +63,6 @@ func (c *Collateral) makeDir() error {
 	}
 	return errNoDir
 }
-
-// urlSetting returns the name under which messages refer to URL.
-func (c *Collateral) urlSetting() string { return cmp.Or(c.Setting, "collateral.url") }
 
 // Resolve validates the section, and resolves its relative paths against dir.
 func (c *Collateral) Resolve(dir string) error {
@@ -113,7 +108,7 @@ func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, up
 		return d.Collateral, nil, func() error { return nil }, nil
 	}
 
-	client, caExpiry, err := c.newPCSClient(verifier)
+	client, err := c.NewClient(pcs.Config{Verifier: verifier})
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -125,7 +120,7 @@ func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, up
 		upcoming = earlySource(s)
 	}
 	source = refreshingSource(s, c.Update, maxCollateralAge, log)
-	source = withCAExpiryWarning(source, c.CAFile, caExpiry, log)
+	source = withCAExpiryWarning(source, c.CAFile, c.AuthoritiesEnd(), log)
 	return withAWS(source), upcoming, s.Close, nil
 }
 
@@ -156,25 +151,6 @@ func earlySource(s *pcs.Source) Source {
 	}
 }
 
-// newPCSClient returns a client for the collateral service, and the expiry time that loadCAFile reports.
-func (c *Collateral) newPCSClient(v *attest.Verifier) (*pcs.Client, time.Time, error) {
-	authorities, caExpiry, err := c.loadCAFile()
-	if err != nil {
-		return nil, caExpiry, err
-	}
-	client, err := pcs.NewClient(pcs.Config{
-		Verifier:        v,
-		BaseURL:         c.URL,
-		AMDURL:          c.AMDURL,
-		RootCAs:         authorities,
-		PlainHTTPUnsafe: c.PlainHTTPUnsafe,
-	})
-	if err != nil {
-		return nil, caExpiry, fmt.Errorf("%w: %s: %w", ErrConfig, c.urlSetting(), err)
-	}
-	return client, caExpiry, nil
-}
-
 // Check reports the configuration errors that Open would report. It writes nothing, and makes no network requests.
 func (c *Collateral) Check(root attest.Root) error {
 	if c.Dir == "" && !c.InMemory {
@@ -188,21 +164,11 @@ func (c *Collateral) Check(root attest.Root) error {
 		_, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: c.Dir, Verifier: verifier, Update: c.Update})
 		return err
 	}
-	_, _, err = c.newPCSClient(verifier)
+	_, err = c.NewClient(pcs.Config{Verifier: verifier})
 	return err
 }
 
 var errNoDir = fmt.Errorf("%w: collateral.dir is missing; name a directory to keep collateral in", ErrConfig)
-
-// AuthoritiesEnd returns the time at which the last certificate in CAFile expires, or zero if there is none. After that time,
-// collateral can no longer be fetched.
-func (c *Collateral) AuthoritiesEnd() time.Time {
-	_, until, err := c.loadCAFile()
-	if err != nil {
-		return time.Time{}
-	}
-	return until
-}
 
 // Endorse configures an SEV-SNP guest to fetch the AMD certificates that its host does not supply. The directory and the client are
 // set up only when the guest first needs a certificate.
@@ -216,7 +182,7 @@ func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 		if err != nil {
 			return nil, err
 		}
-		config.Client, err = pcs.NewClient(pcs.Config{Verifier: verifier, AMDURL: c.AMDURL, PlainHTTPUnsafe: c.PlainHTTPUnsafe})
+		config.Client, err = c.NewClient(pcs.Config{Verifier: verifier})
 		return pcs.NewEndorser(config), err
 	})
 	guest.Endorse = func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
@@ -233,29 +199,6 @@ func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 		}
 		return e.Issuer(ctx, r, leaf)
 	}
-}
-
-// loadCAFile returns the certificates in CAFile, and the time at which the last of them expires. Without CAFile, it returns nil and zero.
-func (c *Collateral) loadCAFile() (pool *x509.CertPool, until time.Time, err error) {
-	if c.CAFile == "" {
-		return nil, until, nil
-	}
-	raw, err := durable.Read(c.CAFile, paste.MaxFile)
-	if err != nil {
-		return nil, until, fmt.Errorf("%w: collateral.ca_file: %w", ErrConfig, err)
-	}
-	pool, err = paste.Authorities(raw)
-	if err != nil {
-		return nil, until, fmt.Errorf("%w: collateral.ca_file %s: %w", ErrConfig, c.CAFile, err)
-	}
-	// For a bundle of all system CAs, Chain returns nothing, so there is no expiry. The operator does not renew those certificates.
-	chain, _ := paste.Chain(raw)
-	for block, rest := pem.Decode(chain); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.NotAfter.After(until) {
-			until = cert.NotAfter
-		}
-	}
-	return pool, until, nil
 }
 
 // caExpiryWarning is how long before the expiry of the certificates in CAFile the warnings begin.

@@ -178,9 +178,9 @@ func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "pccs.pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, ends, err := (&Collateral{CAFile: filepath.Join(dir, "pccs.pem")}).loadCAFile()
-		if err != nil || !ends.Equal(until) {
-			t.Fatalf("ends %s, want %s, %v", ends, until, err)
+		ends := (&Collateral{CAFile: filepath.Join(dir, "pccs.pem")}).AuthoritiesEnd()
+		if !ends.Equal(until) {
+			t.Fatalf("ends %s, want %s", ends, until)
 		}
 		var log bytes.Buffer
 		source := withCAExpiryWarning(func(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }, "pccs.pem", ends, slog.New(slog.NewTextHandler(&log, nil)))

@@ -85,7 +85,7 @@ func Open(o Options) (*Place, error) {
 	}
 	p := &Place{TEE: tee, Root: o.Root, Log: o.Log}
 	if c := o.Collateral; c != nil {
-		p.urlSetting = c.urlSetting()
+		p.urlSetting = c.nameURLSettings()
 		p.Collateral, p.Early, p.close, err = c.openSources(p.Root, o.Log)
 		if err != nil {
 			return nil, err

@@ -58,7 +58,15 @@ func (p *Program) OpenPlace(file *clusterfile.File, dataDir string) (*platform.P
 }
 
 func (p *Program) openHardware(dataDir string) (*platform.Place, error) {
-	collateral := &platform.Collateral{URL: p.Getenv("CLAVIGER_PCCS"), Setting: "CLAVIGER_PCCS", InMemory: dataDir == ""}
+	// The variable for the CA holds the certificate and not a path, so that the host cannot make the program read one of its files.
+	names := platform.SettingNames{URL: "CLAVIGER_PCCS", AMDURL: "CLAVIGER_AMD_URL", CA: "CLAVIGER_PCCS_CA"}
+	collateral := &platform.Collateral{
+		URL:      p.Getenv(names.URL),
+		AMDURL:   p.Getenv(names.AMDURL),
+		CA:       p.Getenv(names.CA),
+		Names:    names,
+		InMemory: dataDir == "",
+	}
 	if dataDir != "" {
 		collateral.Dir = filepath.Join(dataDir, "collateral")
 	}

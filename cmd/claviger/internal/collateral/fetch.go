@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/platform"
 )
 
 // MaxKeyFile is the maximum size of an API key file, in bytes.
@@ -126,16 +127,13 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 
 func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 	config := pcs.Config{
-		Verifier:        t.Verifier,
-		BaseURL:         f.url,
-		AMDURL:          f.amdURL,
-		RootCRLURL:      f.rootCRLURL,
-		PlainHTTPUnsafe: f.plainHTTP,
-		Timeout:         f.timeout,
-		AttemptTimeout:  f.attemptTimeout,
-		Attempts:        f.attempts,
-		Clock:           t.Now,
-		Logger:          cli.Logger(s, false),
+		Verifier:       t.Verifier,
+		RootCRLURL:     f.rootCRLURL,
+		Timeout:        f.timeout,
+		AttemptTimeout: f.attemptTimeout,
+		Attempts:       f.attempts,
+		Clock:          t.Now,
+		Logger:         cli.Logger(s, false),
 	}
 	if f.keyFile != "" {
 		raw, err := s.ReadText(f.keyFile, MaxKeyFile)
@@ -147,17 +145,26 @@ func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 			return nil, &cli.UsageError{Err: err}
 		}
 	}
+	services := platform.Collateral{
+		URL:             f.url,
+		AMDURL:          f.amdURL,
+		PlainHTTPUnsafe: f.plainHTTP,
+		Names:           platform.SettingNames{URL: "--url", AMDURL: "--amd-url", CA: "--ca-file " + f.caFile},
+	}
+	if f.rootCRLURL != "" {
+		services.Names.URL = "--url or --root-crl-url"
+	}
 	if f.caFile != "" {
 		raw, err := s.ReadFile(f.caFile, paste.MaxFile)
 		if err != nil {
 			return nil, err
 		}
-		config.RootCAs, err = paste.Authorities(raw)
-		if err != nil {
-			return nil, cli.Usagef("--ca-file %s: %w", f.caFile, err)
+		if len(raw) == 0 {
+			return nil, cli.Usagef("--ca-file %s: the file is empty", f.caFile)
 		}
+		services.CA = string(raw)
 	}
-	client, err := pcs.NewClient(config)
+	client, err := services.NewClient(config)
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}

@@ -228,7 +228,7 @@ func (f *flags) examineHardware(ctx context.Context, s *cli.Streams, v *findings
 		}
 		f.collateral.Dir = filepath.Join(cache, "claviger", "collateral")
 	}
-	f.collateral.Setting = "--url"
+	f.collateral.Names = platform.SettingNames{URL: "--url", AMDURL: "--amd-url", CA: "--ca-file"}
 	if err := f.collateral.Resolve("."); err != nil {
 		return &cli.UsageError{Err: err}
 	}
