@@ -90,7 +90,8 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	// This call blocks on the host, and threads.Hold limits how many of the enclave's threads may do that at once.
 	report, err := threads.Hold(func() ([]byte, error) { return t.rt.RemoteReport(bytes.Clone(reportData[:])) })
 	if err != nil {
-		return nil, fmt.Errorf("ego: remote report (is the AESM service up and the PCCS reachable?): %w", err)
+		return nil, fmt.Errorf("ego: remote report: %w; check the PCCS and use_secure_cert in /etc/sgx_default_qcnl.conf, "+
+			"and that this user is in the group sgx_prv", err)
 	}
 	quote, err := extractQuote(report, reportData)
 	if err != nil {

@@ -195,3 +195,24 @@ func TestFailedStartHasTheExitCodeOfCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedSetupDoesNotBlameTheMissingConfiguration(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "d.yaml")
+	for flag, wantCode := range map[string]int{"--setup": cli.ExitFailed, "--setup=false": cli.ExitUsage} {
+		var output strings.Builder
+		s := &cli.Streams{Out: &output, Err: &output}
+		start := func(context.Context, string) error { return errors.New("no quote") }
+		check := func(s *cli.Streams, file string) error {
+			return Check(s, file, func(c *serverConfig) Log { return c.Log }, func(*serverConfig, *Faults) {})
+		}
+		cmd := Command(s, "d CONFIG", "", "", "", start, check)
+		cmd.Flags().Bool("setup", false, "")
+		if code := cli.Run(t.Context(), cmd, s, []string{flag, file}); code != wantCode {
+			t.Errorf("%s: exit code %d, want %d: %s", flag, code, wantCode, &output)
+		}
+		if blamed := strings.Contains(output.String(), "does not exist"); blamed != (wantCode == cli.ExitUsage) {
+			t.Errorf("%s: the missing file is blamed: %t: %s", flag, blamed, &output)
+		}
+	}
+}

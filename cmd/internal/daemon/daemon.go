@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
+	"os"
 	"os/signal"
 	"path/filepath"
 	"reflect"
@@ -192,9 +193,10 @@ func Command(
 			}
 
 			err := start(ctx, args[0])
+			canCheck := check != nil && !awaitsConfig(cmd, args[0])
 			if ctx.Err() != nil {
 				err = withoutCancellation(err)
-			} else if err != nil && check != nil && cli.Describe(err).Exit == cli.ExitFailed {
+			} else if err != nil && canCheck && cli.Describe(err).Exit == cli.ExitFailed {
 				err = blameConfig(err, func(quiet *cli.Streams) error { return check(quiet, args[0]) })
 			}
 			if err == nil {
@@ -206,6 +208,14 @@ func Command(
 	cmd.Flags().BoolVar(&checkOnly, "check", false,
 		"validate the configuration and the files that it names, then exit; uses no network and writes nothing")
 	return cmd
+}
+
+// awaitsConfig reports whether a daemon runs with --setup, and has not received its configuration yet. The missing file is
+// then no fault.
+func awaitsConfig(cmd *cobra.Command, file string) bool {
+	setup, _ := cmd.Flags().GetBool("setup") // not every daemon has this flag
+	_, err := os.Stat(file)
+	return setup && errors.Is(err, fs.ErrNotExist)
 }
 
 // A daemon's check runs in two situations: for --check, and after a failed start (see blameConfig). After a failed start, it
