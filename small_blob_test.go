@@ -91,7 +91,7 @@ type bareFormat struct {
 }
 
 func newBareFormat(b *testing.B, headerSize int) *bareFormat {
-	const framingSize, infoSize = 28, 113 // see enclave/seal/DESIGN.md and secret.Key.Derive
+	const framingSize, infoSize = 28, 113 // see docs/reference/formats.md
 	f := &bareFormat{
 		fields:    make([]byte, framingSize+headerSize),
 		info:      make([]byte, infoSize),

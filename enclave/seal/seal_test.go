@@ -318,7 +318,7 @@ func TestVectors(t *testing.T) {
 	}
 }
 
-// sealVector makes the blob of a vector, by the description in DESIGN.md.
+// sealVector makes the blob of a vector, by the description in docs/reference/formats.md.
 func sealVector(t *testing.T, v *vector, plain []byte) []byte {
 	t.Helper()
 	key, err := secret.New(decodeHex(t, v.Key))

@@ -120,7 +120,11 @@ func (c *checker) recordData(dir string) error {
 	if err := errors.Join(os.MkdirAll(rotating, 0o755), c.probe("persist", "rotate", rotating)); err != nil {
 		return err
 	}
-	if err := copyTree(filepath.Join(dir, "derive"), filepath.Join(c.root, "kds", "derive", "testdata")); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, "derive"), 0o755); err != nil {
+		return err
+	}
+	published := filepath.Join(c.root, "docs", "reference", "vectors", "derivation.json")
+	if err := copyTree(filepath.Join(dir, "derive", "vectors.json"), published); err != nil {
 		return err
 	}
 	if err := c.probe("derive", "write", filepath.Join(dir, "derive")); err != nil {

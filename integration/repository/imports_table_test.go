@@ -99,6 +99,7 @@ var importTable = map[string]rule{
 	"internal/testing/podtest":       {may: []string{"enclave"}},
 	"internal/testing/graminetest":   {may: []string{"enclave"}},
 	"internal/testing/fakenitro":     {may: []string{"enclave"}},
+	"internal/testing/formatvectors": {may: []string{"enclave/secret", "kds/api", "kds/derive"}},
 	"internal/testing/faulttest":     {},
 	"internal/testing/egotest":       {may: []string{"attest", "attest/oereport"}, sim: true},
 	"cmd/claviger/internal/repair/plan": {may: []string{

@@ -1,7 +1,6 @@
 // Package derive computes keys from a root secret and a key's parameters. It is meant for Claviger's own daemons. It contains
-// the whole derivation, and no policy, evidence or storage. kds/DESIGN.md has a specification that is enough for an
-// independent implementation, and testdata/vectors.json has known answers. Both are frozen, because any change would lose
-// every key that was ever released.
+// the whole derivation, and no policy, evidence or storage. docs/reference/formats.md specifies it, with test vectors.
+// It is frozen, because any change would lose every key that was ever released.
 //
 //	PRK = HKDF-Extract(SHA-512, salt = cluster id, IKM = root)
 //	OKM = HKDF-Expand(SHA-512, PRK, info, L)

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-const vectorFile = "testdata/vectors.json"
+const vectorFile = "../../docs/reference/vectors/derivation.json"
 
 var writeVectors = flag.Bool("write-vectors", false, "write the vector file from the independent computation in this test")
 
@@ -105,6 +105,15 @@ func handDeriveKeyPair(ikm []byte) []byte {
 	return sk
 }
 
+// handDeriveKeyPairP256 is the same for DHKEM(P-256, HKDF-SHA256). It takes the first candidate, which is out of range with a
+// probability of 2^-32. The caller would notice that.
+func handDeriveKeyPairP256(ikm []byte) []byte {
+	suite := []byte{'K', 'E', 'M', 0x00, 0x10}
+	prk := computeHMAC(sha256.New, nil, []byte("HPKE-v1"), suite, []byte("dkp_prk"), ikm)
+	info := bytes.Join([][]byte{{0, 32}, []byte("HPKE-v1"), suite, []byte("candidate"), {0}}, nil)
+	return handExpand(sha256.New, prk, info, 32)
+}
+
 func decodeHex(t *testing.T, s string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(s)
@@ -128,6 +137,13 @@ func computeVector(t *testing.T, v vector) vector {
 		fallthrough
 	case "age":
 		k, err := ecdh.X25519().NewPrivateKey(key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		public = k.PublicKey().Bytes()
+	case "p256":
+		key = handDeriveKeyPairP256(okm)
+		k, err := ecdh.P256().NewPrivateKey(key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -176,7 +192,7 @@ func TestVectors(t *testing.T) {
 		checkVector(t, i, v)
 		seen[v.Purpose] = true
 	}
-	for _, p := range []string{"raw/1", "raw/32", "raw/64", "aes-256", "x25519", "ed25519", "age"} {
+	for _, p := range []string{"raw/1", "raw/32", "raw/64", "aes-256", "x25519", "ed25519", "p256", "age"} {
 		if !seen[p] {
 			t.Errorf("no vector of purpose %s", p)
 		}
@@ -275,9 +291,10 @@ func writeVectorFile(t *testing.T) {
 	})
 	add("policy that people change", "aes-256", 32, func(v *vector) { v.Constraint, v.Policy = "", repeat("9c", 32) })
 	add("its second counter", "x25519", 32, func(v *vector) { v.Constraint, v.Policy, v.Counter = "", repeat("9c", 32), 2 })
+	add("HPKE DeriveKeyPair on P-256", "p256", 32, nil)
 	raw, err := json.MarshalIndent(map[string]any{
-		"description": "Known answers of the key derivation, specified in kds/DESIGN.md. " +
-			"Hexadecimal; info is the CBOR tuple, okm the HKDF output, key what the service releases.",
+		"description": "Known answers of the key derivation, as docs/reference/formats.md specifies it. " +
+			"A vector has either a constraint, or the id of a policy. length is L, and key is what a workload receives.",
 		"vectors": list,
 	}, "", "  ")
 	if err != nil {

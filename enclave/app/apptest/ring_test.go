@@ -299,7 +299,7 @@ func (s *ringSequence) flood() {
 }
 
 func (s *ringSequence) alteredBlob() []byte {
-	const generationAt, counterAt, rootAt, constraintAt = 40, 48, 56, 92 // see enclave/seal/DESIGN.md
+	const generationAt, counterAt, rootAt, constraintAt = 40, 48, 56, 92 // see docs/reference/formats.md
 	blob := slices.Clone(s.blobs[s.random.IntN(len(s.blobs))])
 	blob[len(blob)-1] ^= 1
 	switch kind := s.random.IntN(50); {

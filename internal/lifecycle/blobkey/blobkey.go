@@ -85,7 +85,7 @@ type deriver struct {
 
 // Derive writes the key of one blob to dst. It reports false if k was destroyed.
 //
-// The result equals that of secret.Key.Derive with the label that enclave/seal/DESIGN.md describes. That method allocates more than
+// The result equals that of secret.Key.Derive with the label that docs/reference/formats.md describes. That method allocates more than
 // the rest of a small blob's encryption, so Derive computes the one block of HKDF-Expand itself.
 func (k *Key) Derive(dst *[Size]byte, header, additionalData []byte) bool {
 	d := k.takeDeriver()
