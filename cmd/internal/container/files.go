@@ -68,6 +68,8 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	files[unitsDir+"claviger-container-startup.service"] = startupUnit
 	// This is Debian's usual value. Elasticsearch and OpenSearch do not start with the kernel's default.
 	files["/usr/lib/sysctl.d/50-containers.conf"] = "vm.max_map_count = 1048576\n"
+	// The lines that exceed a rate limit are often the reason of a crash. The journal's size is limited anyway.
+	files["/usr/lib/systemd/journald.conf.d/containers.conf"] = "[Journal]\nRateLimitIntervalSec=0\n"
 	// DeviceAllow= needs the loop driver before a unit starts. The kernel loads the other modules on demand.
 	files["/usr/lib/modules-load.d/containers.conf"] = "loop\n"
 	// Without this, systemd-networkd would take the veth devices from their bridges, and run DHCP on them.

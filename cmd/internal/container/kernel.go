@@ -60,10 +60,17 @@ func IsGrantedCapability(text string) bool {
 // Capabilities returns the capabilities that root has in the container, with names such as CAP_CHOWN.
 func (s *Service) Capabilities() ([]string, error) { return s.selectCapabilities(grantedCapabilities) }
 
-// BoundingCapabilities returns the bounding set, which also has NET_RAW. Linux refuses to run a program whose file capabilities exceed
-// this set, as those of ping would. With no_new_privs, no program gains more than Capabilities.
+// BoundingCapabilities returns the bounding set, which also has NET_RAW and CapIgnored. Linux refuses to run a program whose file
+// capabilities exceed this set, as those of ping would. With no_new_privs, no program gains more than Capabilities.
 func (s *Service) BoundingCapabilities() ([]string, error) {
-	return s.selectCapabilities(slices.Concat(grantedCapabilities, []string{"NET_RAW"}))
+	bounding, err := s.selectCapabilities(slices.Concat(grantedCapabilities, []string{"NET_RAW"}))
+	if err != nil {
+		return nil, err
+	}
+	for _, text := range s.CapIgnored {
+		bounding = append(bounding, "CAP_"+capabilityName(text))
+	}
+	return sortedSet(bounding), nil
 }
 
 func (s *Service) selectCapabilities(defaults []string) ([]string, error) {

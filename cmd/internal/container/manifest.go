@@ -52,6 +52,8 @@ type Application struct {
 type Network struct {
 	Name     string `json:"name"`
 	Internal bool   `json:"internal,omitempty"` // no traffic to or from outside the guest
+	// DockerName is the network's name under Docker, unless that is PROJECT_Name. A guest does not know the project's name.
+	DockerName string `json:"docker_name,omitempty"`
 }
 
 // Service is one container. The defaults from its image's configuration are already applied.
@@ -68,6 +70,8 @@ type Service struct {
 	CapDrop    []string   `json:"cap_drop,omitempty"`  // such as CHOWN, CAP_CHOWN or ALL
 	CapAdd     []string   `json:"cap_add,omitempty"`   // exceptions to CapDrop; never more than a container has by default
 	GroupAdd   []string   `json:"group_add,omitempty"` // supplementary groups, as names of the image or as numbers
+	// CapIgnored has what cap_add asks for in vain. A program with such a file capability starts without it.
+	CapIgnored []string `json:"cap_ignored,omitempty"`
 
 	Volumes []Volume `json:"volumes,omitempty"`
 	Copies  []Copy   `json:"copies,omitempty"`
@@ -103,6 +107,8 @@ type Volume struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	NoCopy   bool   `json:"no_copy,omitempty"` // a new volume starts empty
 	Exec     bool   `json:"exec,omitempty"`    // programs on the volume can run, although they are not measured
+	// DataFolder says that the volume replaces a folder of the host, which its owner would have given to the service's user.
+	DataFolder bool `json:"data_folder,omitempty"`
 }
 
 // Copy mounts a file or folder of the guest image, read-only.
@@ -174,6 +180,9 @@ const (
 
 // Running holds while a service's program runs, whereas Started still holds after it has ended. No service can depend on it.
 const Running Condition = "service_running"
+
+// EarlierRestartsFile is beside the files of a service's conditions. It has the number of restarts that systemd no longer counts.
+const EarlierRestartsFile = "earlier-restarts"
 
 // HealthCheck is a command that runs in the container. Zero values select Docker's defaults.
 type HealthCheck struct {

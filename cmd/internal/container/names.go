@@ -14,6 +14,7 @@ const ResolverAddress = "127.0.0.11"
 type Peer struct {
 	Address netip.Addr
 	Names   []string // its host name if it has one, its service name, and its aliases
+	Network Network
 }
 
 // Peers returns the services on each network of s, including s itself.
@@ -25,11 +26,26 @@ func (a *Application) Peers(s *Service) []Peer {
 			if !slices.ContainsFunc(own, func(ours Interface) bool { return ours.Bridge == theirs.Bridge }) {
 				continue
 			}
-			names := slices.Concat(strings.Fields(other.Hostname), []string{other.Name}, theirs.aliases)
-			peers = append(peers, Peer{Address: theirs.Address.Addr(), Names: slices.Compact(names)})
+			peers = append(peers, other.asPeer(theirs))
 		}
 	}
 	return peers
+}
+
+// AllPeers returns the services on all networks.
+func (a *Application) AllPeers() []Peer {
+	var peers []Peer
+	for _, s := range a.Services {
+		for _, connection := range a.Interfaces(&s) {
+			peers = append(peers, s.asPeer(connection))
+		}
+	}
+	return peers
+}
+
+func (s *Service) asPeer(connection Interface) Peer {
+	names := slices.Concat(strings.Fields(s.Hostname), []string{s.Name}, connection.aliases)
+	return Peer{Address: connection.Address.Addr(), Names: slices.Compact(names), Network: connection.network}
 }
 
 // Hosts returns a service's /etc/hosts. As with Docker, an extra host hides a service of the same name.

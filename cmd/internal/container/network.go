@@ -9,12 +9,12 @@ import (
 
 // Interface is a service's connection to one network. Its names and addresses follow from the order of the manifest.
 type Interface struct {
-	Bridge   string       // the bridge in the guest
-	Veth     string       // the guest's end of the veth pair
-	Address  netip.Prefix // the service's address
-	Gateway  netip.Prefix // the bridge's address
-	internal bool
-	aliases  []string
+	Bridge  string       // the bridge in the guest
+	Veth    string       // the guest's end of the veth pair
+	Address netip.Prefix // the service's address
+	Gateway netip.Prefix // the bridge's address
+	network Network
+	aliases []string
 }
 
 // BridgePrefix begins the name of each bridge.
@@ -39,12 +39,12 @@ func (a *Application) Interfaces(s *Service) []Interface {
 			continue
 		}
 		interfaces = append(interfaces, Interface{
-			Bridge:   bridgeName(network),
-			Veth:     fmt.Sprintf("veth%d-%d", network, service),
-			Address:  addressIn(network, service+2),
-			Gateway:  gatewayOf(network),
-			internal: n.Internal,
-			aliases:  s.Networks[i].Aliases,
+			Bridge:  bridgeName(network),
+			Veth:    fmt.Sprintf("veth%d-%d", network, service),
+			Address: addressIn(network, service+2),
+			Gateway: gatewayOf(network),
+			network: n,
+			aliases: s.Networks[i].Aliases,
 		})
 	}
 	return interfaces
@@ -54,7 +54,7 @@ func (a *Application) Interfaces(s *Service) []Interface {
 // only internal networks.
 func (a *Application) Uplink(s *Service) (Interface, bool) {
 	for _, candidate := range a.Interfaces(s) {
-		if !candidate.internal {
+		if !candidate.network.Internal {
 			return candidate, true
 		}
 	}

@@ -10,14 +10,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/container"
 	"github.com/claviger/claviger/cmd/internal/container/launcher"
 )
 
 // ContainerCommand returns the command 'container'. It is hidden, because only the generated units of a guest image call it.
 func ContainerCommand(s *cli.Streams) *cobra.Command {
 	var watchStartup bool
+	var fields []string
 	report := func(message string) {
-		if !logToConsole(s, message) {
+		if !logToConsole(s, message, fields...) {
 			fmt.Fprintln(s.Err, cli.Plain(message))
 		}
 	}
@@ -36,6 +38,9 @@ func ContainerCommand(s *cli.Streams) *cobra.Command {
 			if watchStartup {
 				return launcher.WatchStartup(cmd.Context(), report)
 			}
+			// The journal cannot look up the unit of a process that has ended, as a launcher does after its last report.
+			service := container.Service{Name: args[0]}
+			fields = []string{"UNIT=" + service.Unit()}
 			err := launcher.Run(cmd.Context(), launcher.Config{
 				Service:        args[0],
 				CredentialsDir: s.Getenv("CREDENTIALS_DIRECTORY"),
@@ -55,7 +60,7 @@ func ContainerCommand(s *cli.Streams) *cobra.Command {
 
 // logToConsole writes to the journal under the identifier that claviger-console.service shows to the host, and reports whether it
 // could. The standard streams have another identifier, so neither a container's output nor a crash report gets there.
-func logToConsole(s *cli.Streams, message string) bool {
+func logToConsole(s *cli.Streams, message string, fields ...string) bool {
 	if s.Getenv("JOURNAL_STREAM") == "" {
 		return false
 	}
@@ -64,8 +69,8 @@ func logToConsole(s *cli.Streams, message string) bool {
 		return false
 	}
 	defer journal.Close()
-	// The journal limits the rate of warnings separately, so a container that prints a lot cannot suppress these messages.
 	line := cli.Plain(strings.ReplaceAll(message, "\n", "; "))
-	_, err = fmt.Fprintf(journal, "SYSLOG_IDENTIFIER=claviger-system\nPRIORITY=4\nMESSAGE=%s\n", line)
+	entry := append([]string{"SYSLOG_IDENTIFIER=claviger-system", "PRIORITY=4", "MESSAGE=" + line}, fields...)
+	_, err = fmt.Fprintln(journal, strings.Join(entry, "\n"))
 	return err == nil
 }

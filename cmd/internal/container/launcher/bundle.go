@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
@@ -71,6 +73,9 @@ func accessOption(readOnly bool) string {
 // prepareBundle creates the container's root, volumes and files, and its configuration for crun.
 func (l *launch) prepareBundle() error {
 	if err := l.mountRoot(); err != nil {
+		return err
+	}
+	if err := l.createDockerFiles(); err != nil {
 		return err
 	}
 	process, err := l.describeProcess()
@@ -176,6 +181,25 @@ func (l *launch) createNameFiles() ([]ociMount, error) {
 	return mounts, nil
 }
 
+// createDockerFiles adds the files that Docker puts into every container, unless the image has them.
+func (l *launch) createDockerFiles() error {
+	root := l.inBundle("rootfs")
+	marker := unix.Mknod(path.Join(root, ".dockerenv"), unix.S_IFREG|0o755, 0) // follows no link
+	for _, err := range []error{marker, os.Mkdir(path.Join(root, "etc"), 0o755)} {
+		if err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	etc, err := resolveIn(root, "/etc")
+	if err != nil {
+		return err
+	}
+	if err := os.Symlink("/proc/mounts", path.Join(etc, "mtab")); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
 // createFiles writes the files for name resolution, the secrets and the configs into the bundle, and returns their mounts.
 func (l *launch) createFiles() ([]ociMount, error) {
 	mounts, err := l.createNameFiles()
@@ -188,12 +212,24 @@ func (l *launch) createFiles() ([]ociMount, error) {
 			return nil, err
 		}
 		source := l.inBundle(fmt.Sprint("file-", i))
-		if err := writeOwnedFile(source, content, file.UID, file.GID, cmp.Or(file.Mode, 0o444)); err != nil {
+		file.Mode = cmp.Or(file.Mode, 0o444)
+		if err := writeOwnedFile(source, content, ownerOf(file, l.user), file.GID, file.Mode); err != nil {
 			return nil, err
 		}
 		mounts = append(mounts, bindMount(source, file.Target, "ro"))
 	}
 	return mounts, nil
+}
+
+// ownerOf gives a secret without a uid to the service's user, if that user could not read it otherwise. Compose ignores the mode of
+// a secret from a file. Other secrets stay root's, because programs such as ssh refuse a key of their user that others can read.
+func ownerOf(file container.File, user ociUser) int {
+	readsAsGroup := file.Mode&0o040 != 0 && slices.Contains(user.AdditionalGIDs, uint32(file.GID))
+	isReadable := readsAsGroup || file.Mode&0o004 != 0
+	if file.Secret == "" || file.UID != 0 || isReadable {
+		return file.UID
+	}
+	return int(user.UID)
 }
 
 func (l *launch) contentOf(file container.File) ([]byte, error) {
@@ -221,7 +257,8 @@ func (l *launch) describeMounts(files []ociMount) []ociMount {
 		if v.Exec {
 			execution = "exec"
 		}
-		mounts = append(mounts, bindMount(path.Join(container.VolumesDir, v.Name), v.Target, execution, accessOption(v.ReadOnly)))
+		target := followDanglingLink(l.inBundle("rootfs"), v.Target)
+		mounts = append(mounts, bindMount(path.Join(container.VolumesDir, v.Name), target, execution, accessOption(v.ReadOnly)))
 	}
 	for _, c := range s.Copies {
 		mounts = append(mounts, bindMount(path.Join(container.CopiesDir, c.Source), c.Target, "ro"))

@@ -102,6 +102,10 @@ func (l *launch) supervise(ctx, running context.Context, pid int) error {
 	tasks.Go(func() error {
 		return errors.Join(l.setCondition(container.Started, true), l.setCondition(container.Running, true))
 	})
+	tasks.Go(func() error {
+		l.resetDelayAfterGoodRun(ctx)
+		return nil
+	})
 	if l.app.Development {
 		tasks.Go(func() error {
 			l.adviseOnFiles(running)

@@ -72,7 +72,7 @@ func TestRootIsConfined(t *testing.T) {
 
 	startService(t, "root").expectOutput("completed",
 		"inet: allowed", "vsock: address family not supported", "keyring: operation not permitted",
-		"user namespace: operation not permitted", "clone3: function not implemented",
+		"user namespace: operation not permitted", "clone3: function not implemented", "routes: allowed", "audit: protocol not supported",
 		"CapBnd:\t00000000800425fb", "CapPrm:\t00000000800405fb", "NoNewPrivs:\t1",
 		"devices /dev/full /dev/null /dev/pts/ptmx /dev/random /dev/tty /dev/urandom /dev/zero\n", "visible: []",
 		"/zero: Operation not permitted", "mount refused", "hostname: Read-only", "/data/busybox: Permission denied", "switched to 70")

@@ -114,10 +114,12 @@ func TestProgramRunsWithoutItsFileCapability(t *testing.T) {
 	const show = "grep CapPrm /proc/self/status"
 	installApplication(t, &container.Application{Services: []container.Service{
 		{Name: "user", User: "app", Args: shellArgs(show)},
+		{Name: "added", CapDrop: []string{"ALL"}, CapIgnored: []string{"net_raw"}, Args: shellArgs(show)},
 		{Name: "root", Args: shellArgs(show + idle), HealthCheck: &container.HealthCheck{Args: shellArgs(show + "; false"), Interval: pollInterval}},
 	}}, nil)
 
 	startService(t, "user").expectOutput("CapPrm:\t0000000000000000", "completed")
+	startService(t, "added").expectOutput("CapPrm:\t0000000000000000", "completed")
 	startService(t, "root").expectOutput("ready", "CapPrm:\t00000000800405fb", `health check: "CapPrm:\t00000000800405fb`).stopService()
 }
 
@@ -155,4 +157,57 @@ func TestDevelopmentWarnsAboutFiles(t *testing.T) {
 	}}}, nil)
 
 	startService(t, "app").expectOutput(`if there is data in ["/var/lib/app"]`, `cannot run programs such as "/data/hook" on the volume data`, "completed")
+}
+
+func TestNewDataFolderBelongsToItsWriter(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	service := func(name, user string, volume container.Volume) container.Service {
+		volume.Target = "/data"
+		return container.Service{Name: name, User: user, Volumes: []container.Volume{volume}, Args: shellArgs("echo owners $(stat -c %u:%g /data /data/*).")}
+	}
+	installApplication(t, &container.Application{Services: []container.Service{
+		service("reader", "5", container.Volume{Name: "new", DataFolder: true, ReadOnly: true}),
+		service("root", "", container.Volume{Name: "new", DataFolder: true}),
+		service("writer", "1000:1001", container.Volume{Name: "new", DataFolder: true}),
+		service("existing", "1000", container.Volume{Name: "old", DataFolder: true}),
+		service("named", "1000", container.Volume{Name: "named"}),
+		service("sidecar", "1000", container.Volume{Name: "shared", DataFolder: true}),
+		service("app", "app", container.Volume{Name: "shared", DataFolder: true}),
+	}}, nil)
+	runShell(t, "mkdir -p /srv/volumes/old/rows")
+
+	startService(t, "root").expectOutput("owners 1000:1001 1000:1001.")
+	startService(t, "existing").expectOutput("owners 0:0 0:0.")
+	startService(t, "named").expectOutput("owners 70:71.")
+	startService(t, "sidecar").expectOutput("owners 70:71.")
+}
+
+func TestFilesAreAsUnderDocker(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	runShell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old
+		ln -s ../missing/dir /run/new/etc/dangling && mkfs.erofs --quiet /run/new.erofs /run/new`, os.Getenv(imageVariable))
+	t.Setenv(imageVariable, "/run/new.erofs")
+	installApplication(t, &container.Application{Services: []container.Service{{
+		Name: "app", User: "app", ReadOnly: true,
+		Volumes: []container.Volume{{Name: "data", Target: "/etc/dangling"}},
+		Files: []container.File{
+			{Target: "/key/a", Secret: "token", Mode: 0o400},
+			{Target: "/key/b", Secret: "token"},
+			{Target: "/key/c", Secret: "token", Mode: 0o440, GID: 80},
+			{Target: "/key/d", Secret: "token", Mode: 0o400, UID: 9},
+		},
+		Args: shellArgs(`echo owners $(stat -c %u /key/*); test -f /.dockerenv && echo marked; readlink /etc/mtab; echo has $(ls /etc/dangling/)`),
+	}, {
+		Name: "upload", Limits: container.Limits{MemoryBytes: 8 << 20}, Args: shellArgs("cp /large/file /upload; false"),
+	}}}, map[string]string{"token": canary})
+	runShell(t, "mkdir -p /srv/volumes/data/rows")
+
+	startService(t, "app").expectOutput("owners 70 0 0 9\n", "marked", "/proc/mounts", "has rows", "completed")
+	startService(t, "upload").expectOutput("more than half of its mem_limit")
 }

@@ -105,6 +105,35 @@ func TestResolverForwardsNoServiceName(t *testing.T) {
 	}
 }
 
+func TestNamesWithTheirNetwork(t *testing.T) {
+	app := &container.Application{
+		Networks: []container.Network{{Name: "my_front"}, {Name: "back", DockerName: "shared"}, {Name: "other"}},
+		Services: []container.Service{
+			{Name: "web", Networks: []container.Attachment{{Network: "my_front"}, {Network: "back"}}},
+			{Name: "db", Networks: []container.Attachment{{Network: "back", Aliases: []string{"rows"}}}},
+			{Name: "apart", Networks: []container.Attachment{{Network: "other", Aliases: []string{"cache", "www.example"}}}},
+		},
+	}
+	names, err := newZone(app, &app.Services[0])
+	must(t, err)
+	const forwarded = "RCodeServerFailure"
+	for name, want := range map[string]string{
+		"web.my_shop_my_front.": "RCodeSuccess 172.17.0.2",
+		"web.shared.":           "RCodeSuccess 172.17.1.2",
+		"Rows.Shared.":          "RCodeSuccess 172.17.1.3",
+		"apart.shop_other.":     "RCodeNameError",
+		"cache.":                "RCodeNameError",
+		"www.example.":          forwarded,
+		"apart.other.":          forwarded,
+		".":                     forwarded,
+	} {
+		response, _ := names.answer(packQuery(t, dnsmessage.TypeA, name), maxUDPAnswer)
+		if got := describeResponse(t, response); got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
 func TestMalformedQueriesAreDropped(t *testing.T) {
 	twoQuestions := packQuery(t, dnsmessage.TypeA, "other.example.", "db.")
 	for size := range len(twoQuestions) + 1 {

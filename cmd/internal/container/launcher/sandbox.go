@@ -49,6 +49,9 @@ func deniedCalls() []object {
 		deny("clone3", unix.ENOSYS),
 		// Other address families would load modules, and AF_VSOCK would reach the host past the firewall.
 		deny("socket socketpair", unix.EAFNOSUPPORT, object{"index": 0, "op": "SCMP_CMP_GT", "value": unix.AF_NETLINK}),
+		// Without AUDIT_WRITE, sshd and login fail to write their records. With this error, they assume a kernel without auditing.
+		deny("socket", unix.EPROTONOSUPPORT, object{"index": 0, "op": "SCMP_CMP_EQ", "value": unix.AF_NETLINK},
+			object{"index": 2, "op": "SCMP_CMP_EQ", "value": unix.NETLINK_AUDIT}),
 	}
 	for family := range unix.AF_NETLINK {
 		if !slices.Contains([]int{unix.AF_UNIX, unix.AF_INET, unix.AF_INET6}, family) {

@@ -5,8 +5,10 @@ package launcher
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -116,6 +118,31 @@ func resolveIn(rootDir, name string) (string, error) {
 	return os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
 }
 
+// followDanglingLink returns the missing path to which a name in an image leads, and otherwise the name. crun creates a missing mount
+// point, but not behind a link.
+func followDanglingLink(rootDir, name string) string {
+	const maxLinks = 40 // as in Linux
+	for range maxLinks {
+		_, err := resolveIn(rootDir, name)
+		if !errors.Is(err, fs.ErrNotExist) {
+			return name
+		}
+		parent, err := resolveIn(rootDir, filepath.Dir(name))
+		if err != nil {
+			return name
+		}
+		target, err := os.Readlink(filepath.Join(parent, filepath.Base(name)))
+		if err != nil {
+			return name
+		}
+		if !filepath.IsAbs(target) {
+			target = filepath.Join("/", strings.TrimPrefix(parent, rootDir), target)
+		}
+		name = target
+	}
+	return name
+}
+
 // describeFullStorage returns a suffix for the report of a failure. The operator cannot read the service's own message about a full disk.
 func (l *launch) describeFullStorage() string {
 	var suffix string
@@ -125,7 +152,22 @@ func (l *launch) describeFullStorage() string {
 	if isFull(l.inBundle("layer")) {
 		suffix += "; its files outside volumes have filled " + writableLayerSize + " of the guest's memory: put them on a volume"
 	}
+	if l.layerStrainsMemoryLimit() {
+		suffix += "; its files outside volumes are in memory, and use more than half of its mem_limit: put them on a volume"
+	}
 	return suffix
+}
+
+func (l *launch) layerStrainsMemoryLimit() bool {
+	if l.service == nil || l.service.Limits.MemoryBytes == 0 {
+		return false
+	}
+	var stat unix.Statfs_t
+	if unix.Statfs(l.inBundle("layer"), &stat) != nil {
+		return false
+	}
+	used := int64(stat.Blocks-stat.Bfree) * int64(stat.Bsize)
+	return used > l.service.Limits.MemoryBytes/2
 }
 
 // isFull allows a margin, because a program often removes the file that it could not complete.

@@ -101,7 +101,11 @@ func (l *launch) fillVolume(name string, state dirState) error {
 	// The volume gets its name only when it is complete, so a power failure or a full disk leaves no half copy.
 	draft := filepath.Join(container.VolumesDir, ".new-"+l.service.Name)
 	defer os.RemoveAll(draft)
-	if err := fillDraft(draft, seed); err != nil {
+	writers, err := l.findFolderWriters(name)
+	if err != nil {
+		return err
+	}
+	if err := fillDraft(draft, seed, writers); err != nil {
 		return err
 	}
 	// The kernel refuses to replace a directory that has files. os.Rename would refuse an empty one too.
@@ -150,7 +154,48 @@ func (l *launch) inspectMountPoint(s *container.Service, target string) (string,
 	return dir, state, err
 }
 
-func fillDraft(draft, seed string) error {
+// findFolderWriters returns the users other than root who may write to a data folder, in the order of the manifest.
+func (l *launch) findFolderWriters(volume string) ([]ociUser, error) {
+	writesFolder := func(v container.Volume) bool { return v.Name == volume && v.DataFolder && !v.ReadOnly }
+	var writers []ociUser
+	for _, s := range l.app.Services {
+		if !slices.ContainsFunc(s.Volumes, writesFolder) {
+			continue
+		}
+		image, err := l.mountImage(&s)
+		if err != nil {
+			return nil, err
+		}
+		user, _, err := resolveUser(image, s.User)
+		if err != nil {
+			return nil, fmt.Errorf("service %s: %w", s.Name, err)
+		}
+		if user.UID != 0 {
+			writers = append(writers, user)
+		}
+	}
+	return writers, nil
+}
+
+// giveToWriter gives a draft to the first of the writers, unless the image has already given it to one of them.
+func giveToWriter(draft string, writers []ociUser) error {
+	var stat unix.Stat_t
+	if err := unix.Stat(draft, &stat); err != nil {
+		return err
+	}
+	isOwner := func(user ociUser) bool { return user.UID == stat.Uid }
+	if len(writers) == 0 || slices.ContainsFunc(writers, isOwner) {
+		return nil
+	}
+	return filepath.WalkDir(draft, func(name string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		return os.Lchown(name, int(writers[0].UID), int(writers[0].GID))
+	})
+}
+
+func fillDraft(draft, seed string, writers []ociUser) error {
 	if err := os.RemoveAll(draft); err != nil {
 		return err
 	}
@@ -168,6 +213,9 @@ func fillDraft(draft, seed string) error {
 			firstLine, _, _ := bytes.Cut(output, []byte("\n"))
 			return fmt.Errorf("copying the image's files: %w: %s", err, firstLine)
 		}
+	}
+	if err := giveToWriter(draft, writers); err != nil {
+		return err
 	}
 	return unix.Syncfs(int(dir.Fd()))
 }

@@ -3,6 +3,7 @@
 package launcher
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -12,8 +13,9 @@ import (
 )
 
 const (
-	recordTTL = 600                  // seconds, as with Docker
-	typeCAA   = dnsmessage.Type(257) // RFC 8659
+	recordTTL  = 600                  // seconds, as with Docker
+	typeCAA    = dnsmessage.Type(257) // RFC 8659
+	anyProject = "*"                  // stands for the name of the Compose project in a zone
 )
 
 // zone has the DNS records that one service sees, by their fully qualified names in lower case. Queries for their addresses never
@@ -25,10 +27,19 @@ func newZone(app *container.Application, s *container.Service) (zone, error) {
 	for _, other := range app.Services {
 		z[qualify(other.Name)] = nil
 	}
+	for _, peer := range app.AllPeers() {
+		for _, name := range peer.Names {
+			z[qualify(name+"."+domainOf(peer.Network))] = nil
+			if !strings.Contains(name, ".") { // an alias with a dot may also be a public name, which other networks need
+				z[qualify(name)] = nil
+			}
+		}
+	}
 	for _, peer := range app.Peers(s) {
 		ip := peer.Address.As4()
 		for _, name := range peer.Names {
 			z.add(name, dnsmessage.TypeA, &dnsmessage.AResource{A: ip})
+			z.add(name+"."+domainOf(peer.Network), dnsmessage.TypeA, &dnsmessage.AResource{A: ip})
 		}
 		target, err := dnsmessage.NewName(qualify(peer.Names[0]))
 		if err != nil {
@@ -37,6 +48,24 @@ func newZone(app *container.Application, s *container.Service) (zone, error) {
 		z.add(fmt.Sprintf("%d.%d.%d.%d.in-addr.arpa", ip[3], ip[2], ip[1], ip[0]), dnsmessage.TypePTR, &dnsmessage.PTRResource{PTR: target})
 	}
 	return z, nil
+}
+
+// domainOf returns what may follow a name on a network, as in db.shop_default.
+func domainOf(network container.Network) string {
+	return cmp.Or(network.DockerName, anyProject+"_"+network.Name)
+}
+
+// findRecords looks up a name, whose last label may be PROJECT_NETWORK. No public top-level domain has an underscore.
+func (z zone) findRecords(name string) (records []dnsmessage.Resource, known bool) {
+	name = qualify(name)
+	records, known = z[name]
+	lastLabel := strings.LastIndex(strings.TrimSuffix(name, "."), ".") + 1
+	for i := lastLabel; i < len(name) && !known; i++ {
+		if name[i] == '_' {
+			records, known = z[name[:lastLabel]+anyProject+name[i:]]
+		}
+	}
+	return records, known
 }
 
 func qualify(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) + "." }
@@ -57,7 +86,7 @@ func (z zone) answer(query []byte, maxSize int) (response []byte, isForeign bool
 		Header:    dnsmessage.Header{ID: header.ID, Response: true, RecursionDesired: header.RecursionDesired, RecursionAvailable: true},
 		Questions: []dnsmessage.Question{question},
 	}
-	records, known := z[qualify(question.Name.String())]
+	records, known := z.findRecords(question.Name.String())
 	// Another type gets an empty answer. If AAAA got an error, nginx and musl would also discard the IPv4 address.
 	for _, record := range records {
 		if question.Type == record.Header.Type || question.Type == dnsmessage.TypeALL {

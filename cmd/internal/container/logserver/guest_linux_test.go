@@ -118,8 +118,9 @@ func makeOutput(service, text string) []string {
 	return []string{"_SYSTEMD_UNIT=container-" + service + ".service", "_TRANSPORT=stdout", "SYSLOG_IDENTIFIER=container-" + service, "MESSAGE=" + text}
 }
 
+// makeReport returns a report whose launcher has ended before the journal could look up its unit.
 func makeReport(service, text string) []string {
-	return []string{"_SYSTEMD_UNIT=container-" + service + ".service", "_TRANSPORT=journal", "SYSLOG_IDENTIFIER=claviger-system", "MESSAGE=" + text}
+	return []string{"UNIT=container-" + service + ".service", "_UID=0", "_TRANSPORT=journal", "SYSLOG_IDENTIFIER=claviger-system", "MESSAGE=" + text}
 }
 
 func (g *testGuest) connectAs(person governtest.Person) *logapi.Client {

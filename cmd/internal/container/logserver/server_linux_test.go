@@ -96,6 +96,7 @@ func TestServicesHaveTheirStateAndLastEvent(t *testing.T) {
 	}
 	g.writeFile("db/service_running", "")
 	g.writeFile("db/service_healthy", "")
+	g.writeFile("web/earlier-restarts", "4")
 	g.writeFile("units", "NRestarts=0\nId=container-db.service\nActiveState=active\nSubState=running\n\n"+
 		"NRestarts=3\nExecMainStatus=243\nId=container-web.service\nActiveState=activating\nSubState=auto-restart\n")
 	g.appendToJournal(time.Now(), makeReport("db", "service db started"), makeReport("db", "service db is healthy"), makeOutput("db", "service db failed"))
@@ -103,7 +104,7 @@ func TestServicesHaveTheirStateAndLastEvent(t *testing.T) {
 	must(t, err)
 	want := []logapi.Service{
 		{Name: "db", State: "running", Health: "healthy", LastEvent: "is healthy"},
-		{Name: "web", State: "restarting", Restarts: 3, LastEvent: "did not get its secrets: 'claviger guest logs --system' says why"},
+		{Name: "web", State: "restarting", Restarts: 7, LastEvent: "did not get its secrets: 'claviger guest logs --system' says why"},
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

@@ -62,9 +62,9 @@ func (s *server) readUnits(ctx context.Context) (map[string]unitProperties, erro
 
 // readLastReports returns what each service's launcher has said last, if the journal still has it.
 func (s *server) readLastReports(ctx context.Context) (map[string]string, error) {
-	matches := []string{"SYSLOG_IDENTIFIER=" + launcherIdentifier}
+	matches := []string{"SYSLOG_IDENTIFIER=" + launcherIdentifier, "_UID=0"}
 	for _, service := range s.Application.Services {
-		matches = append(matches, "_SYSTEMD_UNIT="+service.Unit())
+		matches = append(matches, "UNIT="+service.Unit())
 	}
 	reports := map[string]string{}
 	err := s.readJournal(ctx, logapi.Query{Tail: recentReports}, matches, func(entry logapi.Entry) error {
@@ -83,6 +83,7 @@ func (s *server) describeService(service *container.Service, unit unitProperties
 	}
 	described := logapi.Service{Name: service.Name, State: unit.state(meets), LastEvent: lastReport}
 	described.Restarts, _ = strconv.Atoi(unit["NRestarts"]) // zero for a unit that systemd has not loaded
+	described.Restarts += s.readEarlierRestarts(service)
 	// Without its credentials, the launcher does not run, and so cannot report.
 	if unit["ExecMainStatus"] == exitCredentials {
 		described.LastEvent = "did not get its secrets: 'claviger guest logs --system' says why"
@@ -94,6 +95,13 @@ func (s *server) describeService(service *container.Service, unit unitProperties
 		}
 	}
 	return described
+}
+
+// readEarlierRestarts returns zero until the launcher has reset systemd's count for the first time.
+func (s *server) readEarlierRestarts(service *container.Service) int {
+	text, _ := os.ReadFile(filepath.Join(s.ConditionsDir, service.Name, container.EarlierRestartsFile))
+	count, _ := strconv.Atoi(string(text))
+	return count
 }
 
 func (u unitProperties) state(meets func(container.Condition) bool) string {

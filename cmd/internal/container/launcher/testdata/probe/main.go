@@ -5,8 +5,10 @@ package main
 
 import "syscall"
 
-func try(name string, call, first, second uintptr) {
-	_, _, errno := syscall.RawSyscall(call, first, second, 0)
+func try(name string, call uintptr, args ...uintptr) {
+	var padded [3]uintptr
+	copy(padded[:], args)
+	_, _, errno := syscall.RawSyscall(call, padded[0], padded[1], padded[2])
 	if errno == 0 {
 		println(name + ": allowed")
 		return
@@ -22,6 +24,8 @@ func main() {
 	)
 	try("inet", syscall.SYS_SOCKET, syscall.AF_INET, syscall.SOCK_STREAM)
 	try("vsock", syscall.SYS_SOCKET, vsock, syscall.SOCK_STREAM)
+	try("routes", syscall.SYS_SOCKET, syscall.AF_NETLINK, syscall.SOCK_RAW, syscall.NETLINK_ROUTE)
+	try("audit", syscall.SYS_SOCKET, syscall.AF_NETLINK, syscall.SOCK_RAW, syscall.NETLINK_AUDIT)
 	try("keyring", syscall.SYS_KEYCTL, 0, userKeyring)
 	try("user namespace", syscall.SYS_UNSHARE, syscall.CLONE_NEWUSER, 0)
 	try("clone3", clone3, 0, 0)
