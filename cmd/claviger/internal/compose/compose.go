@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -44,6 +45,9 @@ func Find(dir string) (file string, found bool) {
 type Options struct {
 	// Development turns the refusals of literal passwords and private keys into warnings.
 	Development bool
+	// KeepDate keeps Lock from writing the lock file only because a copy has changed. The new date would come from the clock, so
+	// nobody could reproduce the image from the files that are already committed.
+	KeepDate bool
 	// LookupEnv reads the user's environment, which takes precedence over .env.
 	LookupEnv func(name string) (string, bool)
 	// FilesNamed says that the user has named the files. Otherwise, MergedFiles and the default of Profiles come from the lock file.
@@ -70,6 +74,7 @@ type Project struct {
 	copies    *copies
 	services  []*service // sorted by name
 	manifest  *container.Application
+	date      time.Time
 
 	files            []string // relative to dir
 	documents        []document

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// lockVersion is the newest format. A file that needs none of its fields is written as version 1, which release 0.11.0 reads.
-	lockVersion = 2
+	// lockVersion is the newest format. A file is written with the lowest version that has its fields, so that earlier releases read it.
+	lockVersion = 3
 	lockHeader  = "# Written by 'claviger guest'. Commit this file, and review its changes: it decides which images run.\n"
 	// movedTagsTimeout bounds the search for newer images, which is not needed for a build.
 	movedTagsTimeout = 5 * time.Second
@@ -48,6 +48,9 @@ type lockFile struct {
 	AbandonedVolumes map[string]string `yaml:"abandoned_volumes,omitempty"` // the last mount of each, as SERVICE:PATH
 	// ChosenInDevelopment has choiceOfFiles and choiceOfProfiles, if a development command was the last to change them.
 	ChosenInDevelopment []string `yaml:"chosen_in_development,omitempty"`
+
+	// Version 3 adds this.
+	Copies lockedCopies `yaml:"copies,omitempty"`
 }
 
 type lockedService struct {
@@ -97,6 +100,9 @@ func (l *lockFile) decode(text []byte) error {
 	if l.Version < 1 {
 		return errors.New("it has no valid version")
 	}
+	if !l.Copies.isValid() {
+		return fmt.Errorf("the date of its copies is not between the years %d and %d", earliestDate.Year(), latestDate.Year())
+	}
 	for _, name := range sortedKeys(l.Services) {
 		if !digestPattern.MatchString(l.Services[name].Digest) {
 			return fmt.Errorf("the digest of %q is not sha256: with 64 hexadecimal digits", name)
@@ -108,7 +114,10 @@ func (l *lockFile) decode(text []byte) error {
 func (l *lockFile) write() error {
 	l.Version = 1
 	if len(l.MergedFiles)+len(l.Profiles)+len(l.DataFolders)+len(l.ServiceVariables)+len(l.AbandonedVolumes)+len(l.ChosenInDevelopment) > 0 {
-		l.Version = lockVersion
+		l.Version = 2
+	}
+	if l.Copies.Digest != "" {
+		l.Version = 3
 	}
 	text := bytes.NewBufferString(lockHeader)
 	encoder := yaml.NewEncoder(text)
@@ -217,10 +226,18 @@ func (p *Project) Lock(ctx context.Context, update bool, only ...string) error {
 	}
 	p.warnOfMovedTags(ctx, next, resolved)
 	p.trackVolumes(next)
+	copies, err := p.lockCopies()
+	if err != nil {
+		return err
+	}
+	next.Copies = copies
+	// The missing date alone does not replace the file of an earlier release, which that release could then no longer read.
+	staysUndated := p.lock.Copies.Digest == "" && !update
+	sameCopies := staysUndated || p.options.KeepDate || p.lock.Copies.Digest == next.Copies.Digest
 	sameVolumes := maps.EqualFunc(p.lock.Services, next.Services, func(a, b lockedService) bool { return maps.Equal(a.Volumes, b.Volumes) })
 	sameRecords := maps.Equal(p.lock.AbandonedVolumes, next.AbandonedVolumes) && slices.Equal(p.lock.ServiceVariables, next.ServiceVariables)
 	sameOrigin := slices.Equal(p.lock.ChosenInDevelopment, next.ChosenInDevelopment)
-	if sameVolumes && sameRecords && sameOrigin && p.lock.difference(next) == "" {
+	if sameVolumes && sameRecords && sameOrigin && sameCopies && p.lock.difference(next) == "" {
 		return nil
 	}
 	if err := next.write(); err != nil {

@@ -63,6 +63,7 @@ func (p *Project) addVolume(s *service, mount types.ServiceVolumeConfig) {
 		}
 	}
 	volume := container.Volume{Name: name, Target: mount.Target, ReadOnly: mount.ReadOnly, NoCopy: valueOrZero(mount.Volume).NoCopy, Exec: exec}
+	volume.DataFolder = mount.Type == types.VolumeTypeBind
 	s.base.Volumes = append(s.base.Volumes, volume)
 }
 

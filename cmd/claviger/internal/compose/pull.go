@@ -22,6 +22,9 @@ func (p *Project) Pull(ctx context.Context) error {
 	if err := p.checkLock(); err != nil {
 		return err
 	}
+	if err := p.dateCopies(); err != nil {
+		return err
+	}
 	pulled := map[string]*images.Image{}
 	for _, s := range p.services {
 		digest := p.lock.digestOf(s)
@@ -83,6 +86,11 @@ func (p *Project) pullImage(ctx context.Context, s *service, digest string) (*im
 		return nil, err
 	}
 	p.reportFindings(s, findings)
+	for _, other := range p.services {
+		if p.lock.digestOf(other) == digest {
+			p.warnOfSetuidHelpers(other, image, findings.SetuidHelpers)
+		}
+	}
 	return image, nil
 }
 
@@ -128,6 +136,7 @@ func (p *Project) checkAgainstImage(s *service, image *images.Image) {
 		p.checkLiteralVariable(variable, s.where+".image", "override the image's value under environment")
 	}
 	merged := s.withImage(image)
+	p.warnOfPing(s, valueOrZero(merged.HealthCheck).Args)
 	_, reported := findPassword(joinWords(slices.Concat(s.entrypoint, s.command, s.health.Args)))
 	label, found := findPassword(joinWords(slices.Concat(merged.Args, valueOrZero(merged.HealthCheck).Args)))
 	if found && !reported {

@@ -154,7 +154,7 @@ func TestMissingStaleAndDamagedLocks(t *testing.T) {
 
 	for damaged, reason := range map[string]string{
 		"":                       "is empty",
-		"version: 3\nnew: field": "needs a newer release",
+		"version: 4\nnew: field": "needs a newer release",
 		lock + "new: field":      "is damaged",
 		lock + ">>>>>>> main\n":  "merge conflict",
 		strings.Replace(lock, digest, "sha256:../../a", 1): "hexadecimal",

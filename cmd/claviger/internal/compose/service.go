@@ -40,7 +40,6 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		ReadOnly:   config.ReadOnly,
 		Init:       valueOrZero(config.Init),
 		CapDrop:    config.CapDrop,
-		CapAdd:     p.translateAddedCapabilities(config, s.where+".cap_add"),
 		GroupAdd:   config.GroupAdd,
 		ExtraHosts: p.translateHosts(config.ExtraHosts, s.where+".extra_hosts"),
 		TLS:        p.translateTLS(config.Extensions["x-claviger"], s.where+".x-claviger"),
@@ -51,7 +50,8 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		StopGrace:  time.Duration(valueOrZero(config.StopGracePeriod)),
 		Limits:     translateLimits(config),
 	}
-	s.base.Restart, s.base.MaxRestarts = p.translateRestart(config.Restart, s.where+".restart")
+	s.base.CapAdd, s.base.CapIgnored = p.translateAddedCapabilities(config, s.where+".cap_add")
+	s.base.Restart, s.base.MaxRestarts = p.translateRestart(cmp.Or(config.Restart, p.defaultRestart(config.Name)), s.where+".restart")
 	if policy := valueOrZero(config.Deploy).RestartPolicy; policy != nil { // which takes precedence in Docker too
 		s.base.Restart, s.base.MaxRestarts = p.translateRestartPolicy(policy, s.where+".deploy.restart_policy")
 	}
@@ -106,8 +106,7 @@ func (p *Project) checkValues(s *service, config types.ServiceConfig) {
 
 // translateAddedCapabilities handles those that files often add, but that a service can do without. Application.Check refuses all
 // others that containers do not have by default.
-func (p *Project) translateAddedCapabilities(config types.ServiceConfig, where string) []string {
-	var added []string
+func (p *Project) translateAddedCapabilities(config types.ServiceConfig, where string) (added, ignored []string) {
 	for _, name := range config.CapAdd {
 		switch strings.TrimPrefix(strings.ToUpper(name), "CAP_") {
 		case "DAC_READ_SEARCH": // with open_by_handle_at(2), it would reach the volumes of other services
@@ -119,11 +118,12 @@ func (p *Project) translateAddedCapabilities(config types.ServiceConfig, where s
 			added = append(added, "DAC_OVERRIDE")
 		case "AUDIT_WRITE", "IPC_LOCK", "MKNOD", "NET_RAW", "SYS_NICE":
 			p.report.warn(where, "%s is ignored, because no container gets it; check that the service works without it", name)
+			ignored = append(ignored, name)
 		default:
 			added = append(added, name)
 		}
 	}
-	return added
+	return added, ignored
 }
 
 // canWriteAnyFile reports whether root keeps a capability with which it can get write access to other users' files.
@@ -160,9 +160,20 @@ func (p *Project) translateHealthCheck(config types.HealthCheckConfig, where str
 	}
 }
 
+// defaultRestart returns Docker's default for a job whose completion another service awaits, because a half-done migration may not
+// be safe to repeat. Other services start again, because nobody can log in to do that.
+func (p *Project) defaultRestart(name string) string {
+	for _, other := range p.model.Services {
+		if other.DependsOn[name].Condition == types.ServiceConditionCompletedSuccessfully {
+			return "no"
+		}
+	}
+	return "on-failure"
+}
+
 func (p *Project) translateRestart(policy, where string) (restart container.Restart, maxRestarts int) {
 	switch policy {
-	case "", "on-failure":
+	case "on-failure":
 		return container.RestartOnFailure, 0
 	case "no":
 		return container.RestartNever, 0
@@ -304,9 +315,31 @@ func (p *Project) translateNetworks() []container.Network {
 		if config.Driver != "" && config.Driver != "bridge" {
 			p.report.refuse("networks."+name+".driver", plainBridge)
 		}
-		networks = append(networks, container.Network{Name: name, Internal: config.Internal})
+		networks = append(networks, container.Network{Name: name, Internal: config.Internal, DockerName: p.findDockerName(name)})
 	}
 	return networks
+}
+
+// findDockerName returns a network's name under Docker, or "" if that begins with the project's name. The model lacks these keys,
+// so that a variable in them needs no value.
+func (p *Project) findDockerName(network string) string {
+	var name, externalName string
+	for _, d := range p.documents {
+		keys := asMapping(asMapping(d.content["networks"])[network])
+		if external := keys["external"]; external == true || asMapping(external) != nil {
+			oldSyntax, _ := asMapping(external)["name"].(string)
+			externalName = cmp.Or(oldSyntax, network)
+		}
+		if text, isText := keys["name"].(string); isText {
+			name = text
+		}
+	}
+	name = cmp.Or(name, externalName)
+	if strings.Contains(name, "$") {
+		p.report.warn("networks."+network+".name", "it has a variable, so SERVICE.NETWORK may not resolve in the guest; use the services' plain names")
+		return ""
+	}
+	return name
 }
 
 func (p *Project) translatePorts(configs []types.ServicePortConfig, where string) []container.Port {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -26,6 +27,7 @@ const (
 type folder struct {
 	s            *cli.Streams
 	development  bool
+	keepDate     bool     // see compose.Options
 	composeFiles []string // empty to search the folder
 	profiles     []string
 	out          string // the directory for the image; empty for the default
@@ -119,6 +121,7 @@ func (f *folder) loadProject(ctx context.Context) error {
 	}
 	f.project, err = compose.Load(ctx, f.composeFile, compose.Options{
 		Development: f.development,
+		KeepDate:    f.keepDate,
 		LookupEnv:   f.s.LookupEnv,
 		FilesNamed:  len(f.composeFiles) > 0,
 		MergedFiles: f.composeFiles[min(1, len(f.composeFiles)):],
@@ -143,6 +146,14 @@ func (f *folder) lockAndPull(ctx context.Context, update bool, services ...strin
 		return err
 	}
 	return f.project.Pull(ctx)
+}
+
+// fileDate returns the date for the files of the image. It is zero if the recipe's own date applies.
+func (f *folder) fileDate() time.Time {
+	if f.project == nil {
+		return time.Time{}
+	}
+	return f.project.Date()
 }
 
 // application returns the containers of the guest, which may be none.

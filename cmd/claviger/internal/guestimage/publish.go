@@ -48,6 +48,7 @@ type publisher struct {
 
 func publishCommand(s *cli.Streams) *cobra.Command {
 	var p publisher
+	p.keepDate = true
 	cmd := &cobra.Command{
 		Use: "publish [FOLDER]", Short: "Build the production image, allow it, and store its secrets",
 		Long: `Takes all steps before a production guest can start, and skips those that are done. It locks the container images, creates the

@@ -69,7 +69,7 @@ func stampOf(out, inputs string) (string, error) {
 // hashInputs returns a hash of the workspace. It covers the container images through the digests in the manifest.
 func (w *workspace) hashInputs() (string, error) {
 	sum := sha256.New()
-	fmt.Fprintf(sum, "%q\n", w.folder.s.Getenv("DEBIAN_SNAPSHOT"))
+	fmt.Fprintf(sum, "%q %d\n", w.folder.s.Getenv("DEBIAN_SNAPSHOT"), w.folder.fileDate().Unix())
 	err := fs.WalkDir(os.DirFS(w.dir), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

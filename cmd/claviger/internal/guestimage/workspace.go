@@ -159,6 +159,9 @@ func (w *workspace) buildImage(ctx context.Context, options ...string) error {
 	if w.folder.project != nil {
 		args = append(args, "--layout", layout)
 	}
+	if date := w.folder.fileDate(); !date.IsZero() {
+		args = append(args, "--date", fmt.Sprint(date.Unix()))
+	}
 	for _, digest := range w.folder.application().Images() {
 		args = append(args, "--container", digest)
 	}

@@ -75,10 +75,13 @@ func inspectLayers(t *testing.T, layers ...[]layerFile) (Findings, error) {
 }
 
 func TestBadLayers(t *testing.T) {
+	markedLink := linkEntry(tar.TypeSymlink, "a", "b")
+	markedLink.header.PAXRecords = map[string]string{"SCHILY.xattr.user.mark": "1"}
 	for reason, file := range map[string]layerFile{
 		`path "a/../../b" leaves`: regularFile("a/../../b", ""),
 		`path "/../b" leaves`:     regularFile("/../b", ""),
 		`to "../etc" leaves`:      linkEntry(tar.TypeLink, "a/b", "../etc"),
+		"an extended attribute":   markedLink,
 		"is too long":             regularFile(strings.Repeat("a", maxPath+1), ""),
 		"more than 32 GiB":        {header: tar.Header{Name: "huge", Size: maxBytes + 1}},
 		"not a valid tar":         {header: tar.Header{Name: "cut", Size: 9}},
@@ -104,6 +107,17 @@ func TestLinksAboveTheRoot(t *testing.T) {
 		}
 		_, err = inspectLayers(t, base, []layerFile{linkEntry(tar.TypeDir, "a/b/", ""), regularFile("a/b/c", "")})
 		must(t, err)
+	}
+}
+
+func TestSetuidHelpersThatRemainInTheImage(t *testing.T) {
+	setuid := func(name string) layerFile { return layerFile{header: tar.Header{Name: name, Mode: 0o4755}} }
+	got, err := inspectLayers(t,
+		[]layerFile{setuid("bin/sudo"), setuid("bin/passwd"), setuid("deleted/doas"), setuid("replaced/sudo"), regularFile("etc/pam.d/sudo", "")},
+		[]layerFile{regularFile(".wh.deleted", ""), regularFile("replaced/sudo", "")})
+	must(t, err)
+	if want := []string{"/bin/sudo"}; !slices.Equal(got.SetuidHelpers, want) {
+		t.Errorf("setuid helpers = %q, want %q", got.SetuidHelpers, want)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"path"
@@ -25,17 +26,21 @@ import (
 
 var errTooLarge = fmt.Errorf("the image has more than %d GiB or %d files", maxBytes>>30, maxEntries)
 
+var setuidHelperNames = []string{"doas", "s6-overlay-suexec", "sudo"}
+
 // Findings has the paths in an image that its user should know about.
 type Findings struct {
 	PrivateKeys  []string `json:"private_keys"`
 	OutwardLinks []string `json:"outward_links"` // symbolic links with more ".." than their depth
+	// SetuidHelpers are the programs with which entry points become root. Nearly every image has other setuid programs, such as passwd.
+	SetuidHelpers []string `json:"setuid_helpers"`
 
 	OtherSecrets map[string]secretscan.Finding `json:"other_secrets"`
 }
 
 // Inspect reads the layers of a pulled image. It refuses an image that is too large, or whose unpacking would reach outside its root.
 func (i *Image) Inspect(ctx context.Context) (Findings, error) {
-	scan := layerScan{secrets: map[string]foundSecret{}, outwardLinks: map[string]bool{}}
+	scan := layerScan{secrets: map[string]foundSecret{}, outwardLinks: map[string]bool{}, setuidHelpers: map[string]int{}}
 	for _, layer := range i.layers {
 		scan.layer++
 		if err := scan.readLayer(ctx, i.blobPath(layer.Digest)); err != nil {
@@ -43,6 +48,7 @@ func (i *Image) Inspect(ctx context.Context) (Findings, error) {
 		}
 	}
 	findings := Findings{OutwardLinks: slices.Sorted(maps.Keys(scan.outwardLinks)), OtherSecrets: map[string]secretscan.Finding{}}
+	findings.SetuidHelpers = slices.Sorted(maps.Keys(scan.setuidHelpers))
 	for _, name := range slices.Sorted(maps.Keys(scan.secrets)) {
 		if finding := scan.secrets[name].finding; finding == secretscan.PrivateKey {
 			findings.PrivateKeys = append(findings.PrivateKeys, name)
@@ -74,12 +80,13 @@ func (i *Image) InspectOnce(ctx context.Context) (Findings, error) {
 }
 
 type layerScan struct {
-	layer        int
-	bytes        int64
-	entries      int
-	secrets      map[string]foundSecret // by absolute path
-	outwardLinks map[string]bool        // by absolute path
-	scanner      secretscan.Scanner
+	layer         int
+	bytes         int64
+	entries       int
+	secrets       map[string]foundSecret // by absolute path
+	outwardLinks  map[string]bool        // by absolute path
+	setuidHelpers map[string]int         // the layer that added each, by absolute path
+	scanner       secretscan.Scanner
 }
 
 type foundSecret struct {
@@ -111,7 +118,7 @@ func (s *layerScan) readLayer(ctx context.Context, blob string) error {
 			return err
 		}
 		s.trackLinks(header)
-		if err := s.trackSecrets(header, archive); err != nil {
+		if err := s.trackFiles(header, archive); err != nil {
 			return fmt.Errorf("%q: %w", header.Name, err)
 		}
 	}
@@ -143,6 +150,10 @@ func (s *layerScan) checkEntry(header *tar.Header) error {
 	if err := s.checkPath(header.Name); err != nil {
 		return fmt.Errorf("the path %.200q %w", header.Name, err)
 	}
+	if header.Typeflag == tar.TypeSymlink && hasUserAttribute(header) {
+		return fmt.Errorf("the symbolic link %.200q has an extended attribute of the class user, which Linux cannot store; "+
+			"build the image without it", header.Name)
+	}
 	if header.Typeflag != tar.TypeLink {
 		return nil
 	}
@@ -150,6 +161,16 @@ func (s *layerScan) checkEntry(header *tar.Header) error {
 		return fmt.Errorf("the link from %.200q to %.200q %w", header.Name, header.Linkname, err)
 	}
 	return nil
+}
+
+// hasUserAttribute finds an attribute that Docker ignores on a symbolic link, but at which the unpacker stops.
+func hasUserAttribute(header *tar.Header) bool {
+	for key := range header.PAXRecords {
+		if strings.HasPrefix(key, "SCHILY.xattr.user.") {
+			return true
+		}
+	}
+	return false
 }
 
 // checkPath returns an error that completes a sentence about the path.
@@ -185,8 +206,8 @@ func leavesRoot(name string) bool {
 	return strings.HasPrefix(path.Clean("./"+name)+"/", "../")
 }
 
-// trackSecrets applies one entry to the set of files with secrets. A file that a later layer deletes does not reach the guest's image.
-func (s *layerScan) trackSecrets(header *tar.Header, content io.Reader) error {
+// trackFiles applies one entry to the sets of secrets and helpers. A file that a later layer deletes does not reach the guest's image.
+func (s *layerScan) trackFiles(header *tar.Header, content io.Reader) error {
 	name := path.Join("/", header.Name)
 	if deleted, isWhiteout := strings.CutPrefix(path.Base(name), ".wh."); isWhiteout {
 		if deleted == ".wh..opq" { // hides everything in its directory
@@ -196,7 +217,14 @@ func (s *layerScan) trackSecrets(header *tar.Header, content io.Reader) error {
 		maps.DeleteFunc(s.secrets, func(file string, found foundSecret) bool {
 			return found.layer < s.layer && strings.HasPrefix(file+"/", prefix)
 		})
+		maps.DeleteFunc(s.setuidHelpers, func(file string, layer int) bool {
+			return layer < s.layer && strings.HasPrefix(file+"/", prefix)
+		})
 		return nil
+	}
+	delete(s.setuidHelpers, name)
+	if header.FileInfo().Mode()&fs.ModeSetuid != 0 && slices.Contains(setuidHelperNames, path.Base(name)) {
+		s.setuidHelpers[name] = s.layer
 	}
 	finding, err := s.scanner.Scan(name, content)
 	if err != nil {
