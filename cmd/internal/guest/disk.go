@@ -62,6 +62,7 @@ type diskResult struct {
 	Key       string      `json:"key"`
 	BoundTo   string      `json:"bound_to"`
 	Version   api.Version `json:"version"`
+	Holder    string      `json:"holder,omitempty"` // as in 'key inventory'; only under a policy, and not from 'disk status'
 	ClusterID api.ID      `json:"cluster_id"`
 	Integrity bool        `json:"integrity"`
 	Others    int         `json:"other_key_slots"`
@@ -69,15 +70,29 @@ type diskResult struct {
 	Open      []string    `json:"open"` // the paths in /dev/mapper at which the disk is open
 }
 
-// printDisk prints a volume's description. The argument outcome says what the command has done or found, and formatted
-// says whether the command has just formatted the disk.
-func printDisk(s *cli.Streams, v *luks.Volume, device, outcome string, formatted bool) error {
+// reportDisk prints a volume's description with its holder. The argument outcome says what the command has done or found, and
+// formatted says whether the command has just formatted the disk.
+func (sess *session) reportDisk(ctx context.Context, s *cli.Streams, v *luks.Volume, outcome string, formatted bool) error {
+	if !sess.keys.Governed() {
+		return printDisk(s, v, outcome, "", formatted)
+	}
+	holder, err := sess.diskHolder(ctx, v, v.Slots[0].Name)
+	if err != nil {
+		return err
+	}
+	return printDisk(s, v, outcome, api.Holder{Kind: api.HolderDisk, Name: holder.Name}.String(), formatted)
+}
+
+// printDisk is like reportDisk, but needs no session. The holder may be empty.
+func printDisk(s *cli.Streams, v *luks.Volume, outcome, holder string, formatted bool) error {
+	device := v.Device()
 	slot := v.Slots[0] // the newest key slot
 	out := diskResult{
 		Device:    device,
 		Key:       slot.Name,
 		BoundTo:   slot.Constraint,
 		Version:   slot.Version,
+		Holder:    holder,
 		ClusterID: slot.ClusterID,
 		Integrity: v.Integrity(),
 		Others:    v.Others(),
@@ -98,6 +113,9 @@ func printDisk(s *cli.Streams, v *luks.Volume, device, outcome string, formatted
 		row("disk", "%s: %s", device, outcome)
 		row("key", "%s, version %d.%d, of cluster %s", slot.Name, slot.Version.Generation, slot.Version.Counter, slot.ClusterID)
 		row("bound to", "%s", slot.Constraint)
+		if holder != "" {
+			row("holder", "%s", holder)
+		}
 		if out.Integrity {
 			row("integrity", "modified data is detected; a rollback is not")
 		} else {
@@ -187,7 +205,7 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	}
 	return f.withSession(ctx, func(ctx context.Context, sess *session) error {
 		if slices.Contains(openAs, mapped) {
-			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(sess, v, device, keyName) })
+			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(ctx, sess, v, device, keyName) })
 		}
 		formatted := false
 		if f.format {
@@ -211,14 +229,14 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 			if err != nil {
 				return err
 			}
-			return printDisk(f.s, v, device, "open", formatted)
+			return sess.reportDisk(ctx, f.s, v, "open", formatted)
 		})
 	})
 }
 
 // reportOpenDisk prints the description of a disk that is already open. It fails unless this command would have accepted the disk,
 // because an earlier command may have opened it with weaker options.
-func (f *openFlags) reportOpenDisk(sess *session, v *luks.Volume, device, name string) (err error) {
+func (f *openFlags) reportOpenDisk(ctx context.Context, sess *session, v *luks.Volume, device, name string) (err error) {
 	// One acceptable key slot is enough. If there is none, err is the refusal of the last slot.
 	for _, s := range v.Slots {
 		err = sess.checkBinding(&s.Binding, device, name)
@@ -230,7 +248,7 @@ func (f *openFlags) reportOpenDisk(sess *session, v *luks.Volume, device, name s
 		return err
 	}
 	const notNewlyFormatted = false
-	return printDisk(f.s, v, device, "already open", notNewlyFormatted)
+	return sess.reportDisk(ctx, f.s, v, "already open", notNewlyFormatted)
 }
 
 func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
@@ -239,7 +257,7 @@ func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "test DEVICE NAME", Short: "Check that this guest can open a disk, without changing it",
 		Long: `Requests the disk's key and tests it against the header, without opening the disk. This also works on a disk that is in use, and on
-a disk image file. The cluster records which key version the disk needs.`,
+a disk image file. The cluster records which key version this copy of the disk needs.`,
 		Example: "  claviger disk test /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			device := args[0]
@@ -257,7 +275,7 @@ a disk image file. The cluster records which key version the disk needs.`,
 						return err
 					}
 					const notNewlyFormatted = false
-					return printDisk(s, v, device, "its key opens it", notNewlyFormatted)
+					return sess.reportDisk(ctx, s, v, "its key opens it", notNewlyFormatted)
 				})
 			})
 		},
@@ -274,7 +292,7 @@ func diskStatusCommand(s *cli.Streams) *cobra.Command {
 		Example: "  claviger disk status /dev/vdb", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			const notNewlyFormatted = false
-			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "a Claviger volume", notNewlyFormatted) })
+			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, "a Claviger volume", "", notNewlyFormatted) })
 		},
 	}
 }

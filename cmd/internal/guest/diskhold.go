@@ -20,16 +20,16 @@ import (
 // identifies the disk's key, says under which constraint the hold is recorded. The zero version releases the hold.
 func (sess *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding, version api.Version) error {
 	return sess.withTimeout(ctx, func(ctx context.Context) error {
-		return sess.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+		return sess.updateHold(ctx, v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 			return keys.HoldVersion(ctx, h, version)
 		})
 	})
 }
 
-// lowerHold makes sure that a disk's hold covers a binding's version. It never raises the hold, because clones of a disk share it,
-// and one of them may still need the older version.
+// lowerHold makes sure that a disk's hold covers a binding's version. It never raises the hold, because copies of a disk that are
+// attached in the same place share it, and one of them may still need the older version.
 func (sess *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
-	return sess.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+	return sess.updateHold(ctx, v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 		held, err := keys.Held(ctx, h)
 		if err != nil {
 			return err
@@ -41,14 +41,14 @@ func (sess *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Bind
 	})
 }
 
-// updateHold calls update with the holder that identifies a disk. The holder's name includes the UUID, because several disks can
-// use the same key name.
-func (sess *session) updateHold(v *luks.Volume, b *luks.Binding, update func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
-	id, err := v.UUID()
+// updateHold calls update with the holder that identifies this copy of a disk.
+func (sess *session) updateHold(ctx context.Context, v *luks.Volume, b *luks.Binding,
+	update func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
+	holder, err := sess.diskHolder(ctx, v, b.Name)
 	if err != nil {
 		return err
 	}
-	err = update(workloadkeys.New(sess.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
+	err = update(workloadkeys.New(sess.client, b.Constraint), holder)
 	// A cluster that does not support holds is no error here, because 'key retire' warns about it.
 	if err == nil || errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil

@@ -73,7 +73,7 @@ still roll back single sectors or the whole disk.`,
 				return withVolume(ctx, device, func(v *luks.Volume) error {
 					sess.warnIfDiskHasNoPolicy(&v.Slots[0].Binding, device, mapped)
 					const newlyFormatted = true
-					return printDisk(s, v, device, "formatted", newlyFormatted)
+					return sess.reportDisk(ctx, s, v, "formatted", newlyFormatted)
 				})
 			})
 		},

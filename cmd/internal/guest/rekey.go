@@ -32,7 +32,7 @@ The host can forge a disk that is bound only to an image, so copy the data of su
 
 The data is not re-encrypted, so a build that could once open the disk can also read later writes. To revoke that access, format a
 new disk with a new, random --key name after the rotation, and copy the data. The host can restore the old header until you disable or
-retire the old key version. Run the command for each clone of the disk.`,
+retire the old key version. Run the command for each copy of the disk that you keep.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -55,7 +55,7 @@ retire the old key version. Run the command for each clone of the disk.`,
 				}
 				const notNewlyFormatted = false
 				return withVolume(ctx, device, func(v *luks.Volume) error {
-					return printDisk(s, v, device, "only its newest key opens it", notNewlyFormatted)
+					return sess.reportDisk(ctx, s, v, "only its newest key opens it", notNewlyFormatted)
 				})
 			})
 		},

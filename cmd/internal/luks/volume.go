@@ -25,6 +25,9 @@ func (v *Volume) Integrity() bool { return v.meta.Segments["0"].Integrity != nil
 // Others returns the number of slots that open without the cluster, for example with a person's passphrase.
 func (v *Volume) Others() int { return len(v.meta.Keyslots) - len(v.Slots) }
 
+// Device returns the path from which the header was read.
+func (v *Volume) Device() string { return v.header.device }
+
 // UUID returns the volume's identifier. Copies of a disk have the same UUID, and the host can change it.
 func (v *Volume) UUID() (string, error) {
 	// The UUID's position in each of the two binary headers (LUKS2 On-Disk Format Specification, 2.1).

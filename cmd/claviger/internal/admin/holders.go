@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
@@ -43,7 +44,17 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	if r.MoreBackups > 0 {
 		says = append(says, fmt.Sprintf("INVALIDATES %d more backups", r.MoreBackups))
 	}
-	return append(says, fmt.Sprintf("any other backup or disk copy that uses version %d or earlier also becomes unreadable", st.Counter)), nil
+	return append(says,
+		fmt.Sprintf("any other backup that uses version %d or earlier also becomes unreadable", st.Counter),
+		"this does not erase old copies of a disk: they still open with the header of a rekeyed copy",
+	), nil
+}
+
+// isSharedByCopies reports whether a holder stands for all copies of a disk. Guests up to release 0.12.0 name it KEY@UUID.
+// Later ones have a holder KEY@UUID/COPY for each copy.
+func isSharedByCopies(h *api.PolicyHolder) bool {
+	afterKey := h.Name[strings.LastIndexByte(h.Name, '@')+1:]
+	return h.Kind == api.HolderDisk && !strings.Contains(afterKey, "/")
 }
 
 // warnOfRootChange warns if a rotation gives an existing key version a different root.
@@ -105,6 +116,9 @@ func HolderText(h *api.PolicyHolder) string {
 		return fmt.Sprintf("may be needed by %s, %s, which does not report which version it needs", name, clusterstatus.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
+	case isSharedByCopies(h):
+		return fmt.Sprintf("needed by %s, version %s, as last recorded for any copy by a guest of 0.12.0 or earlier",
+			name, gate.VersionText(h.Generation, h.Counter))
 	}
 	return fmt.Sprintf("needed by %s, version %s", name, gate.VersionText(h.Generation, h.Counter))
 }

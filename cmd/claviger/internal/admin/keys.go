@@ -69,6 +69,10 @@ func Disable(which string, counter uint64, holders []api.PolicyHolder) Change {
 			if h.Counter > st.policy.Retired && h.Counter <= counter && h.Kind != api.HolderBackup {
 				st.remarks = append(st.remarks, fmt.Sprintf("STOPS %s:%s, which may need version %d", h.Kind, h.Name, h.Counter))
 			}
+			if h.Counter > counter && isSharedByCopies(&h) {
+				const format = "MAY STOP a guest of 0.12.0 or earlier: all copies share %s:%s, so one may still need version %d"
+				st.remarks = append(st.remarks, fmt.Sprintf(format, h.Kind, h.Name, counter))
+			}
 		}
 		return nil
 	})

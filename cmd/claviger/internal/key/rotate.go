@@ -104,7 +104,8 @@ unreadable. This cannot be undone: run 'claviger key disable' first, and wait. M
 The cluster refuses while a holder still needs these keys. 'claviger key inventory' lists holders of these kinds:
 
   store     a store of an app or function host, which is re-encrypted automatically while it runs
-  disk      an encrypted disk: run 'claviger disk rekey'
+  disk      one copy of an encrypted disk: run 'claviger disk rekey', as a running guest does daily
+            a guest prints its holder on the console; a deleted or moved copy leaves one behind
   program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
             a key whose name begins with functions/ cannot move: keep its version, or delete the project
   named     a version that a program requested explicitly: proceed as for program
