@@ -98,10 +98,22 @@ resource "aws_vpc_security_group_ingress_rule" "guest" {
 }
 
 resource "aws_vpc_security_group_egress_rule" "guest" {
-  for_each          = var.guests
+  for_each          = { for name, guest in var.guests : name => guest if !guest.isolated }
   security_group_id = aws_security_group.guest[each.key].id
   cidr_ipv4         = "0.0.0.0/0"
   ip_protocol       = "-1"
+}
+
+resource "aws_vpc_security_group_egress_rule" "isolated_guest" {
+  for_each = {
+    for pair in setproduct(keys(var.guests), local.slots) : join(" ", pair) => { guest = pair[0], slot = pair[1] }
+    if var.guests[pair[0]].isolated
+  }
+  security_group_id = aws_security_group.guest[each.value.guest].id
+  cidr_ipv4         = "${aws_eip.node[each.value.slot].public_ip}/32"
+  ip_protocol       = "tcp"
+  from_port         = local.api_port
+  to_port           = local.api_port
 }
 
 # The card and its address outlive an instance.
@@ -148,16 +160,42 @@ resource "aws_instance" "guest" {
   }
 }
 
+# OpenTofu deletes a disk before it creates the next one, so an unusable snapshot must fail the plan.
+data "aws_ebs_snapshot" "guest_data" {
+  for_each     = { for name, guest in var.guests : name => guest if guest.data_snapshot != null }
+  snapshot_ids = [each.value.data_snapshot]
+  lifecycle {
+    postcondition {
+      condition     = self.state == "completed"
+      error_message = "The data_snapshot of the guest ${each.key} is ${self.state}. Wait until it is completed, or name another one."
+    }
+    postcondition {
+      condition     = self.volume_size <= each.value.data_gib
+      error_message = "The data_snapshot of the guest ${each.key} does not fit on its disk. Set data_gib to ${self.volume_size} or more."
+    }
+    postcondition {
+      condition     = !self.encrypted
+      error_message = "AWS has encrypted the data_snapshot of the guest ${each.key}, so each plan would replace the disk again. Name an unencrypted snapshot."
+    }
+  }
+}
+
 resource "aws_ebs_volume" "guest" {
   for_each          = var.guests
   availability_zone = aws_subnet.node["a"].availability_zone
   type              = "gp3"
   size              = each.value.data_gib
+  snapshot_id       = each.value.data_snapshot == null ? null : data.aws_ebs_snapshot.guest_data[each.key].id # null keeps a restored disk
   final_snapshot    = true
   tags              = merge(local.guest_disk_tags, { Name = "${var.name}-guest-${each.key}-data", Guest = each.key })
 
   # A guest formats only a disk of zeros, and encrypts the disk itself.
   encrypted = false
+
+  # The deletion waits for the final snapshot, and a disk's first snapshot can take hours.
+  timeouts {
+    delete = "3h"
+  }
   lifecycle {
     precondition {
       condition     = !data.aws_ebs_encryption_by_default.current.enabled

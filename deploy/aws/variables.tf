@@ -81,7 +81,9 @@ variable "guests" {
     ports         = set(string)               # such as [8443, "53/udp", "9000-9010"]
     clients       = optional(set(string), []) # the IPv4 networks that reach these ports, in addition to the operators
     instance_type = optional(string, "c7i.large")
-    data_gib      = optional(number, 10) # can only grow
+    data_gib      = optional(number, 10)  # can only grow
+    data_snapshot = optional(string)      # the id of a snapshot; a new value replaces the data disk with a copy of it
+    isolated      = optional(bool, false) # the guest can connect only to the nodes, as the rehearsal of a backup should
   }))
   default  = {}
   nullable = false

@@ -24,6 +24,9 @@ var (
 	guestAddress  = netip.MustParseAddr("198.51.100.4")
 )
 
+// secondGuestAddress belongs to the guest with which a backup is rehearsed.
+var secondGuestAddress = netip.MustParseAddr("198.51.100.5")
+
 const (
 	motoPort     = "5000" // in the reader's own network namespace
 	startTimeout = 5 * time.Minute
@@ -84,7 +87,7 @@ func newCloud(t *testing.T) *cloud {
 	c := &cloud{t: t, dir: t.TempDir(), testdata: testdata, hosts: map[netip.Addr]*host{}, machines: map[netip.Addr]*machine{}}
 	must(t, os.WriteFile(c.dir+"/account.json", []byte("{}"), 0o600))
 	must(t, exec.Command(programs+"/claviger", "sim", "init", c.dir+"/sim").Run())
-	for _, address := range slices.Concat(nodeAddresses, []netip.Addr{guestAddress, readerAddress}) {
+	for _, address := range slices.Concat(nodeAddresses, []netip.Addr{guestAddress, secondGuestAddress, readerAddress}) {
 		c.hosts[address] = newHost(t, address)
 	}
 	for _, h := range c.hosts {

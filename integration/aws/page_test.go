@@ -52,9 +52,7 @@ func TestPageKeepsItsCountOfCommands(t *testing.T) {
 	firstRun := lines[:indexOfLine(t, lines, "curl ")+1]
 	var update []string
 	for _, line := range lines[indexOfLine(t, lines, "log_readers")+1 : indexOfLine(t, lines, "policy revoke")+1] {
-		if !strings.HasPrefix(line, "curl ") {
-			update = append(update, strings.Split(line, "&&")...)
-		}
+		update = append(update, strings.Split(line, "&&")...)
 	}
 	t.Logf("%d commands up to the first response; %d for an update, besides the edit and the check with curl", len(firstRun), len(update))
 	if len(firstRun) != 12 {

@@ -35,12 +35,15 @@ func TestRehearsal(t *testing.T) {
 	r.runAside("aws ec2 create-tags --tags Key=Owner,Value=alice --resources " + vpc)
 	r.expectHarmlessFailure("a forgotten variable", `tofu -chdir=deploy/aws apply -var 'operators=["203.0.113.7/32"]'`, "would delete the data disk")
 	r.expectHarmlessFailure("a hook without saved settings", replaceNodeA, "No value for required variable")
-	readNote := r.lines[indexOfLine(t, r.lines, "curl ")]
+	page := readPage(t)
+	readNote, _, _ := strings.Cut(page[indexOfLine(t, page, "curl ")], " --data ")
 	r.updateGuest(readNote)
 	r.typeThrough("guest logs", `web +\| Listening on ports`)
+	r.expectNewImageOnSameDisk(guestAddress, first[guestAddress].instance)
+	r.backUpAndRestore(readNote)
 	r.updateNodes()
-	for address, before := range first {
-		r.expectNewImageOnSameDisk(address, before.instance)
+	for _, address := range nodeAddresses {
+		r.expectNewImageOnSameDisk(address, first[address].instance)
 	}
 	r.stopMachine(guestAddress) // it boots again, and must get its key from the new nodes
 	r.expectNote("after the update of the guest and of all nodes, and a reboot of the guest", readNote)
@@ -62,7 +65,7 @@ func (r *reader) updateGuest(readNote string) {
 	must(r.t, os.Remove(r.dir+"/refuse-uploads"))
 
 	oldBuild := r.typeThrough("-replace", `(?s)policy revoke acme/notes ('.*?') .*"outdated" = true.*"outdated" = false`)
-	r.typeThrough("curl ", note)
+	r.expectNote("after the update", readNote)
 	r.lines[0] = strings.Replace(r.lines[0], "OLD_BUILD", oldBuild, 1)
 	r.typeThrough("policy revoke", "The change has been applied")
 }

@@ -213,6 +213,56 @@ run "open_the_ports_of_guests" {
   }
 }
 
+run "isolate_a_guest" {
+  command = plan
+  variables {
+    guests = {
+      notes     = { image = "tests/first.raw", ports = [] }
+      rehearsal = { image = "tests/first.raw", ports = [], isolated = true }
+    }
+  }
+  assert {
+    condition     = keys(aws_vpc_security_group_egress_rule.guest) == ["notes"] && keys(aws_vpc_security_group_egress_rule.isolated_guest) == ["rehearsal a", "rehearsal b", "rehearsal c"]
+    error_message = "An isolated guest must reach only the nodes, and another guest any address."
+  }
+}
+
+run "refuse_an_unfinished_snapshot" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], data_snapshot = "snap-1" } }
+  }
+  override_data {
+    target = data.aws_ebs_snapshot.guest_data
+    values = { state = "pending", volume_size = 10, encrypted = false }
+  }
+  expect_failures = [data.aws_ebs_snapshot.guest_data]
+}
+
+run "refuse_a_larger_snapshot" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], data_snapshot = "snap-1" } }
+  }
+  override_data {
+    target = data.aws_ebs_snapshot.guest_data
+    values = { state = "completed", volume_size = 11, encrypted = false }
+  }
+  expect_failures = [data.aws_ebs_snapshot.guest_data]
+}
+
+run "refuse_an_encrypted_snapshot" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], data_snapshot = "snap-1" } }
+  }
+  override_data {
+    target = data.aws_ebs_snapshot.guest_data
+    values = { state = "completed", volume_size = 10, encrypted = true }
+  }
+  expect_failures = [data.aws_ebs_snapshot.guest_data]
+}
+
 run "new_image_and_type_change_no_node" {
   variables {
     image         = "tests/second.raw"

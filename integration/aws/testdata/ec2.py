@@ -3,11 +3,13 @@
 usage: python ec2.py PORT
 
 In the working directory, it keeps account.json up to date, and writes each imported disk under its snapshot's id.
+A volume is a folder there, and a snapshot of it is a copy.
 Uploads fail while the file refuse-uploads exists.
 """
 
 import json
 import logging
+import shutil
 import sys
 import threading
 from collections import Counter
@@ -17,6 +19,7 @@ from typing import Any
 
 from moto.core.responses import ActionResult
 from moto.ec2.models.amis import Ami
+from moto.ec2.models.elastic_block_store import Snapshot, Volume
 from moto.ec2.models.elastic_ip_addresses import ElasticAddress
 from moto.ec2.models.instances import Instance
 from moto.ec2.responses import EC2Response
@@ -29,7 +32,7 @@ Method = Callable[..., Any]
 imports: dict[str, Any] = {}
 reboots: Counter[str] = Counter()
 # Each of the page's addresses is given out once, so a released address does not come back.
-unused_addresses = {f"claviger-{name}": f"198.51.100.{i}" for i, name in enumerate(["a", "b", "c", "guest-notes"], 1)}
+unused_addresses = {f"claviger-{name}": f"198.51.100.{i}" for i, name in enumerate(["a", "b", "c", "guest-notes", "guest-rehearsal"], 1)}
 ec2_lock = threading.Lock()
 
 
@@ -75,6 +78,20 @@ def register_image(_: Method, self: Any) -> Any:
 
 
 Ami.block_device_mappings = property(lambda image: image.registered_disks)
+
+
+@override(Snapshot, "__init__")
+def copy_volume(original: Method, self: Any, *args: Any, **options: Any) -> None:
+    original(self, *args, **options)
+    if Path(self.volume.id).is_dir():
+        shutil.copytree(self.volume.id, self.id)
+
+
+@override(Volume, "__init__")
+def copy_snapshot(original: Method, self: Any, *args: Any, **options: Any) -> None:
+    original(self, *args, **options)
+    if self.snapshot_id and Path(self.snapshot_id).is_dir():
+        shutil.copytree(self.snapshot_id, self.id)
 
 
 @override(ElasticAddress, "__init__")
