@@ -34,7 +34,7 @@ func cacheFolder(t *testing.T) string {
 	if os.Geteuid() != 0 {
 		t.Skip("SKIPPED: only root can build images, and make their network")
 	}
-	for _, tool := range []string{"qemu-system-x86_64", "swtpm", "swtpm_setup", "dnsmasq", "ip", "mmdebstrap", firmwareCode} {
+	for _, tool := range []string{"qemu-system-x86_64", "swtpm", "swtpm_setup", "dnsmasq", "ip", "mmdebstrap", "rsync", firmwareCode} {
 		if _, err := exec.LookPath(tool); err != nil && !fileExists(tool) {
 			t.Skipf("SKIPPED: %s is missing; 'bash .ci/release images' installs it", tool)
 		}

@@ -33,7 +33,8 @@ type composeSite struct {
 }
 
 // TestComposeGuest takes examples/compose from the first 'guest up' to a production image. From the second boot on, the data
-// disk is one that release 0.11.0 has created. It must keep its rows through an update, a rotation and a restore of the cluster.
+// disk is one that release 0.11.0 has created. It must keep its rows through an update, the rehearsal of a backup, a retirement,
+// a restore of the disk and a restore of the cluster.
 func TestComposeGuest(t *testing.T) {
 	testtier.Release(t)
 	c := &composeSite{site: newSite(t), password: rand.Text()}
@@ -44,7 +45,10 @@ func TestComposeGuest(t *testing.T) {
 	c.createDiskWithFirstRelease()
 	c.pushImage(c.registry, webImage, "2")
 	c.rebootAndProbe()
-	c.updateAndRotate()
+	c.backUpDisk()
+	live := c.updateAndRotate()
+	c.rehearseAndRetire(live)
+	c.destroyAndRestoreDisk()
 	c.addServices()
 	c.buildProductionTwice()
 	c.restoreCluster()
@@ -178,9 +182,8 @@ func (c *composeSite) expectOpenPorts(published ...string) {
 	}
 }
 
-// updateAndRotate takes the new version of one container as a new build, and revokes the old build. Afterwards, the key with which the
-// disk was created is disabled.
-func (c *composeSite) updateAndRotate() {
+// updateAndRotate takes the new version of one container as a new build, and revokes the old build. It returns the running guest.
+func (c *composeSite) updateAndRotate() *machine {
 	const update = "claviger guest up --update --image-version 2"
 	c.runAsUser(mustFind(c.t, c.runAsUser("! "+update+" 2>&1"), `(claviger policy allow .*)`))
 	oldBuild := mustFind(c.t, readFile(c.t, filepath.Join(c.logFolder(), "first.log")), `the simulated build (TD:[\w: ]+)`)
@@ -190,9 +193,7 @@ func (c *composeSite) updateAndRotate() {
 	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
 	c.expectNote(3, "http://localhost:8080")
-	m.waitFor(`Finished claviger-disk-rekey@data`)
-	m.powerOff()
-	c.runAsUser("claviger key disable dev/notes --counter 1" + devApprover)
+	return m
 }
 
 // addServices adds the services of testdata/services, and a reader of the logs.

@@ -34,7 +34,10 @@ func TestGoogleGuide(t *testing.T) {
 	u.runUncounted("cat calls",
 		`create kds-a --zone \S+-a .*\n.*create kds-b --zone \S+-b .*\n.*create kds-c --zone \S+-c `,
 		`instances create notes --image notes-1`+keptDisk+`.*\ncurl `,
-		`images create notes-2 .*\n.*instances delete notes .*\n.*instances create notes --image notes-2`+keptDisk+`.*\ncurl `)
+		`images create notes-2 .*\n.*instances delete notes .*\n.*instances create notes --image notes-2`+keptDisk+`.*\ncurl `,
+		`snapshots create monday --source-disk notes-data `,
+		`create reference --image notes-2 --tags isolated .*source-snapshot=monday.*\n.*\ncurl .* --connect-to ::10.71.0.14:8443\n`,
+		`disks create notes-restored --source-snapshot monday .*\n.*instances delete notes .*\n.*--disk name=notes-restored,device-name=data,`)
 	for _, create := range regexp.MustCompile(`instances create .*`).FindAllString(string(u.readFile("calls")), -1) {
 		if !strings.Contains(create, "--no-shielded-vtpm --no-shielded-integrity-monitoring") {
 			t.Errorf("%q leaves the virtual TPM on, which changes RTMR2", create)
@@ -64,6 +67,10 @@ func TestTDXServerGuide(t *testing.T) {
 	t.Parallel()
 	u := followTDXGuide(t, "docs/how-to/tdx.md")
 	u.runUncounted("cat calls", `(rsync .* notes/out/claviger.raw \S+/20/\nssh .*restart claviger-vm@20\ncurl .*:10.71.0.20 .*\n){2}`)
+	u.runUncounted("cat calls",
+		`stop claviger-vm@20\nrsync .*/20/data.raw monday.raw\nssh .*restart claviger-vm@20\n`,
+		`rsync .* monday.raw \S+/21/data.raw\nrsync .*/21/\nssh .*restart claviger-vm@21\ncurl .* --connect-to ::10.71.0.21:8443\n`,
+		`stop claviger-vm@20\nrsync .* monday.raw \S+/20/data.raw\nssh .*restart claviger-vm@20\ncurl `)
 	network := repo.ReadFile(t, "deploy/tdx/network.xml")
 	for _, started := range regexp.MustCompile(`restart claviger-vm@(\d+)`).FindAllStringSubmatch(string(u.readFile("calls")), -1) {
 		lease := fmt.Sprintf(`mac="52:54:00:71:00:%s" ip="10.71.0.%[1]s"`, started[1])
