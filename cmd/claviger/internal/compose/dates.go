@@ -16,6 +16,10 @@ var (
 	latestDate   = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
+// maxClockSkew is how long deploy/image/build waits for a date. mkosi only lowers the dates of files, so one in the future would
+// leave them with the time of the build.
+const maxClockSkew = time.Minute
+
 // lockedCopies says when the copies last changed. Web servers derive ETag and Last-Modified from a file's date, so it must change
 // with the contents. It cannot come from the file system, where each checkout has another.
 type lockedCopies struct {
@@ -26,7 +30,7 @@ type lockedCopies struct {
 // Date returns the date for the files of the guest image, after Pull. It is zero if the project has no copies.
 func (p *Project) Date() time.Time { return p.date }
 
-// lockCopies returns the record for the current copies. Its date is always later than the one that it replaces.
+// lockCopies returns the record for the current copies. It replaces a date from a clock that was ahead.
 func (p *Project) lockCopies() (lockedCopies, error) {
 	if len(p.copies.trees) == 0 {
 		return lockedCopies{}, nil
@@ -35,15 +39,22 @@ func (p *Project) lockCopies() (lockedCopies, error) {
 	if err != nil {
 		return lockedCopies{}, err
 	}
-	if formatDigest(sum) == p.lock.Copies.Digest {
-		return p.lock.Copies, nil
-	}
+	recorded := p.lock.Copies
 	now := time.Now().UTC().Truncate(time.Second)
-	return lockedCopies{Digest: formatDigest(sum), Changed: laterOf(now, p.lock.Copies.dateAfter(0))}, nil
+	next := lockedCopies{Digest: formatDigest(sum), Changed: laterOf(now, earliestDate)}
+	if recorded.Changed.After(now.Add(maxClockSkew)) {
+		return next, nil
+	}
+	if recorded.Digest == next.Digest {
+		return recorded, nil
+	}
+	next.Changed = laterOf(next.Changed, recorded.Changed.Add(time.Second))
+	return next, nil
 }
 
 // dateCopies takes the date from the lock file. A build may not write that file, and earlier releases did not need it to after a
 // change of a copy. So unrecorded contents get a date from their hash, which is enough for a server that sends an ETag.
+// That date is not after the recorded one, because it might then lie in the future.
 func (p *Project) dateCopies() error {
 	if len(p.copies.trees) == 0 {
 		return nil
@@ -57,9 +68,11 @@ func (p *Project) dateCopies() error {
 		p.date = recorded.Changed
 		return nil
 	}
-	p.date = recorded.dateAfter(time.Duration(binary.BigEndian.Uint16(sum)) * time.Second)
+	offset := time.Second + time.Duration(binary.BigEndian.Uint16(sum))*time.Second
+	p.date = recorded.Changed.Add(-offset)
 	command := "claviger guest check"
 	if recorded.Digest == "" {
+		p.date = earliestDate.Add(offset)
 		command += " --update"
 	}
 	p.report.warn("", "%s does not say when the copied files last changed, so browsers may keep their old versions; "+
@@ -67,8 +80,8 @@ func (p *Project) dateCopies() error {
 	return nil
 }
 
-func (c lockedCopies) dateAfter(gap time.Duration) time.Time {
-	return laterOf(c.Changed, earliestDate).Add(time.Second + gap)
+func (c lockedCopies) equal(other lockedCopies) bool {
+	return c.Digest == other.Digest && c.Changed.Equal(other.Changed)
 }
 
 func (c lockedCopies) isValid() bool {

@@ -233,7 +233,7 @@ func (p *Project) Lock(ctx context.Context, update bool, only ...string) error {
 	next.Copies = copies
 	// The missing date alone does not replace the file of an earlier release, which that release could then no longer read.
 	staysUndated := p.lock.Copies.Digest == "" && !update
-	sameCopies := staysUndated || p.options.KeepDate || p.lock.Copies.Digest == next.Copies.Digest
+	sameCopies := staysUndated || p.options.KeepDate || p.lock.Copies.equal(next.Copies)
 	sameVolumes := maps.EqualFunc(p.lock.Services, next.Services, func(a, b lockedService) bool { return maps.Equal(a.Volumes, b.Volumes) })
 	sameRecords := maps.Equal(p.lock.AbandonedVolumes, next.AbandonedVolumes) && slices.Equal(p.lock.ServiceVariables, next.ServiceVariables)
 	sameOrigin := slices.Equal(p.lock.ChosenInDevelopment, next.ChosenInDevelopment)

@@ -55,14 +55,24 @@ func TestChangedCopyGetsALaterDate(t *testing.T) {
 	wantEqual(t, f.lockAndPull().Date().Unix(), unrecorded.Unix())
 	wantEqual(t, f.readFile("compose.lock"), lock)
 	f.options.KeepDate = false
-	for _, date := range []time.Time{unrecorded, f.lockAndPull().Date()} {
-		if !date.After(first) {
-			t.Errorf("the changed file has the date %v, want one after %v", date, first)
-		}
+	if !unrecorded.Before(first) {
+		t.Errorf("the unrecorded file has the date %v, want one before %v, which cannot lie in the future", unrecorded, first)
+	}
+	if second := f.lockAndPull().Date(); !second.After(first) {
+		t.Errorf("the changed file has the date %v, want one after %v", second, first)
 	}
 
 	f.writeFile("compose.lock", regexp.MustCompile(`changed: \d+`).ReplaceAllString(lock, "changed: 2200"))
 	wantText(t, f.loadExpectingRefusal(), "is damaged", "between the years")
+}
+
+func TestDateFromAWrongClockIsReplaced(t *testing.T) {
+	f := newSite(t)
+	f.lockAndPull()
+	f.writeFile("compose.lock", regexp.MustCompile(`changed: \d+`).ReplaceAllString(f.readFile("compose.lock"), "changed: 2096"))
+	if date := f.lockAndPull().Date(); date.After(time.Now()) {
+		t.Errorf("the date %v lies in the future", date)
+	}
 }
 
 func TestLockWithoutADateStaysUntilAnUpdate(t *testing.T) {
