@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/pem"
 	"fmt"
 	"net/http/httptest"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/fakevm"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -43,7 +45,7 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 	if len(blocks) != 7 {
 		t.Fatalf("the page has %d code blocks, want 7", len(blocks))
 	}
-	for place := range fakePlatforms {
+	for place := range fakevm.Platforms {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
 			obtainFirstKey(t, place, blocks)
@@ -60,8 +62,8 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 	allowGuest := blocks[4]
 	guestFile := blocks[5]
 	requestKey := blocks[6]
-	fake, nodePlace := fakePlatforms[place], place
-	if fake.provider != "" {
+	fake, nodePlace := fakevm.Platforms[place], place
+	if fake.Provider != "" {
 		nodePlace = "c3-and-xeon"
 	}
 	first, second := newFakeUser(t, nodePlace, "first"), newFakeUser(t, place, "second")
@@ -69,43 +71,27 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 	defer func() {
 		t.Logf("first machine:\n%s\nsecond machine:\n%s", first.transcript.String(), second.transcript.String())
 	}()
-	// The page's files and commands fetch collateral from the vendors. Redirect them to the fake service.
-	const collateral = "collateral: {dir: collateral}"
-	redirected := func(file string) string {
-		if !strings.Contains(file, collateral) {
-			t.Fatalf("no %q in %s", collateral, file)
-		}
-		return strings.Replace(file, collateral, fmt.Sprintf("collateral: {dir: collateral, url: %q, amd_url: %[1]q}", service), 1)
-	}
 
-	if fake.kernelHashes {
+	if fake.KernelHashes {
 		inspectMachine += " --kernel-hashes"
 	}
 	inspectMachine += " --collateral cache --url " + service + " --amd-url " + service
 	ofFirst, ofSecond := first.runShell(0, first.onFakeVM(inspectMachine)), second.runShell(0, second.onFakeVM(inspectMachine))
-	if noNodes := fake.provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
+	if noNodes := fake.Provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
 		t.Errorf("'claviger here' is wrong about key nodes; want them ruled out: %t\n%s", noNodes, ofSecond)
 	}
-	if strings.Contains(ofSecond, "Milan") != fake.milan {
-		t.Errorf("'claviger here' is wrong about Milan; want a warning: %t\n%s", fake.milan, ofSecond)
+	if strings.Contains(ofSecond, "Milan") != fake.Milan {
+		t.Errorf("'claviger here' is wrong about Milan; want a warning: %t\n%s", fake.Milan, ofSecond)
 	}
 
 	initCluster = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.extractValue(hereConstraint, ofFirst)).Replace(initCluster)
 	for line := range strings.SplitSeq(initCluster, "\n") {
 		first.runShell(0, line)
 	}
-	const nodeFile, clusterFile = "first/a/node.yaml", "first/a/cluster.json"
-	written, err := os.ReadFile(first.pathOf(nodeFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	ports := []int{harness.Port(t), harness.Port(t), harness.Port(t)}
-	first.writeFile(nodeFile, strings.NewReplacer(
-		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
-	).Replace(redirected(string(written))))
-
+	const clusterFile = "first/a/cluster.json"
+	first.redirectNodeFile(service)
 	first.startShell(first.onFakeVM(startNode), "genesis-statement.json")
-	first.writeFile("root.pem", certificatePEM(world.PKI().RootCertificate()))
+	first.writeFile("root.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: world.PKI().RootCertificate()})))
 	read, sign, _ := strings.Cut(approve, "\n")
 	id := first.extractValue(printedClusterID, first.runShell(0, read+" --root root.pem"))
 	first.runShell(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
@@ -123,13 +109,13 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 		t.Fatal(err)
 	}
 	second.writeFile("cluster.json", string(cluster))
-	if fake.kind == enclave.SNP && !fake.certificates {
-		second.writeFile("guest.yaml", strings.Replace(guestFile, collateral, "", 1))
+	if fake.Kind == enclave.SNP && !fake.Certificates {
+		second.writeFile("guest.yaml", strings.Replace(guestFile, defaultCollateral, "", 1))
 		if out := second.runShell(1, second.onFakeVM(strings.Replace(requestKey, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {
 			t.Errorf("without collateral, the error does not name the missing setting: %s", out)
 		}
 	}
-	second.writeFile("guest.yaml", redirected(guestFile))
+	second.writeFile("guest.yaml", second.redirectCollateral(guestFile, service))
 	if out := second.runShell(0, second.onFakeVM(requestKey)); !strings.HasSuffix("\n"+out, "\n32\n") {
 		t.Errorf("the guest has printed %q, want the key's length, 32", out)
 	}
@@ -157,6 +143,31 @@ func (u fakeUser) writeFile(name, text string) {
 	}
 }
 
+const defaultCollateral = "collateral: {dir: collateral}"
+
+// redirectCollateral makes a configuration fetch collateral from the fake service instead of the vendors.
+func (u fakeUser) redirectCollateral(file, service string) string {
+	u.t.Helper()
+	if !strings.Contains(file, defaultCollateral) {
+		u.t.Fatalf("no %q in %s", defaultCollateral, file)
+	}
+	return strings.Replace(file, defaultCollateral, fmt.Sprintf("collateral: {dir: collateral, url: %q, amd_url: %[1]q}", service), 1)
+}
+
+// redirectNodeFile gives the node of the cluster "first" free ports, and the fake collateral service.
+func (u fakeUser) redirectNodeFile(service string) {
+	u.t.Helper()
+	const nodeFile = "first/a/node.yaml"
+	written, err := os.ReadFile(u.pathOf(nodeFile))
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	ports := []int{harness.Port(u.t), harness.Port(u.t), harness.Port(u.t)}
+	u.writeFile(nodeFile, strings.NewReplacer(
+		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
+	).Replace(u.redirectCollateral(string(written), service)))
+}
+
 // extractValue returns the first group of a pattern, which must occur in the output.
 func (u fakeUser) extractValue(value *regexp.Regexp, out string) string {
 	u.t.Helper()
@@ -175,16 +186,16 @@ func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var vms []*fakeVM
+	var vms []*fakevm.VM
 	for _, u := range users {
-		vm, err := newFakeVM(world, u.place, u.machine)
+		vm, err := fakevm.New(world, u.place, u.machine)
 		if err != nil {
 			t.Fatal(err)
 		}
 		vms = append(vms, vm)
 		u.env = []string{connect.SimVariable + "=" + file}
 	}
-	vendors, err := fakeVendorServices(world, vms...)
+	vendors, err := fakevm.VendorServices(world, vms...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -100,6 +100,7 @@ var importTable = map[string]rule{
 	"internal/testing/graminetest":   {may: []string{"enclave"}},
 	"internal/testing/fakenitro":     {may: []string{"enclave"}},
 	"internal/testing/formatvectors": {may: []string{"enclave/secret", "kds/api", "kds/derive"}},
+	"internal/testing/fakevm":        {may: []string{"*", "internal/platform", "internal/testing/fakenitro"}, sim: true},
 	"internal/testing/faulttest":     {},
 	"internal/testing/egotest":       {may: []string{"attest", "attest/oereport"}, sim: true},
 	"cmd/claviger/internal/repair/plan": {may: []string{
