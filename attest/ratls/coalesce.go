@@ -7,6 +7,8 @@ import (
 	"net"
 	"slices"
 	"sync"
+
+	"github.com/claviger/claviger/internal/keyupdate"
 )
 
 // coalescingConn sits below TLS, which writes each record separately. It combines the records of one handshake step, so
@@ -54,6 +56,9 @@ func (c *coalescingConn) coalesceWrites(step func() error) error {
 func (c *coalescingConn) Write(b []byte) (int, error) {
 	if c.flushErr != nil {
 		return 0, c.flushErr
+	}
+	if err := keyupdate.CheckWrite(b); err != nil {
+		return 0, err
 	}
 	if c.buffered != nil {
 		return c.buffered.Write(b)

@@ -34,7 +34,7 @@ var ErrPlainHTTP = errors.New("ratls: attested transports take https URLs only")
 
 // ConfigureServer prepares s to serve HTTP/1.1 and HTTP/2 on a Listener, a KeyBoundListener, or both. Use s.Serve, not
 // ServeTLS. Handlers get the peer from FromContext or KeyBoundFromContext, each of which reports only its own mode.
-// Fields that are already set are kept, and an existing ConnContext is still called.
+// Fields that are already set are kept, and an existing ConnContext or ConnState is still called.
 //
 // On a channel, ALPN names the attestation protocol and does not negotiate the HTTP version. An HTTP/2 client starts
 // with the connection preface (prior knowledge, RFC 9113 section 3.4), by which net/http recognises it. Request.TLS is
@@ -65,6 +65,26 @@ func ConfigureServer(s *http.Server) {
 			ctx = existing(ctx, c)
 		}
 		return KeyBoundConnContext(ConnContext(ctx, c), c)
+	}
+	limitWaitForPreface(s)
+}
+
+// limitWaitForPreface applies s.ReadHeaderTimeout while the server waits to see whether a channel begins with the HTTP/2 preface.
+// Before Go 1.26.6, and so under EGo, net/http waits forever (GO-2026-6089).
+func limitWaitForPreface(s *http.Server) {
+	existing := s.ConnState
+	s.ConnState = func(c net.Conn, state http.ConnState) {
+		if _, isChannel := c.(*Conn); isChannel && s.ReadHeaderTimeout > 0 {
+			switch state {
+			case http.StateNew:
+				c.SetReadDeadline(time.Now().Add(s.ReadHeaderTimeout))
+			case http.StateIdle: // HTTP/2 reports this right after the preface. HTTP/1.1 sets its own deadline next.
+				c.SetReadDeadline(time.Time{})
+			}
+		}
+		if existing != nil {
+			existing(c, state)
+		}
 	}
 }
 

@@ -129,3 +129,19 @@ func testsOf(t *testing.T, dir string) []string {
 	}
 	return names
 }
+
+// Each advisory that the scan tolerates has a verdict for the key node.
+func TestKnownAdvisoriesAreAssessed(t *testing.T) {
+	t.Parallel()
+	const page = "docs/reference/advisories.md"
+	_, tables, _ := strings.Cut(repo.ReadFile(t, page), "\n## EGo's Go and the key node\n")
+	known := regexp.MustCompile(`(?m)^GO-\d+-\d+`).FindAllString(repo.ReadFile(t, ".ci/known-advisories.txt"), -1)
+	if len(known) == 0 {
+		t.Fatal("found no known advisories; if none are left, remove this test and the tables")
+	}
+	for _, advisory := range known {
+		if !regexp.MustCompile(`(?m)^\| [^|]*` + advisory + `\b`).MatchString(tables) {
+			t.Errorf("%s has no row for %s", page, advisory)
+		}
+	}
+}

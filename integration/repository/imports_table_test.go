@@ -28,7 +28,7 @@ var ground = []string{
 	"internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
-	"internal/padded",
+	"internal/keyupdate", "internal/padded",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -64,6 +64,7 @@ var importTable = map[string]rule{
 	"internal/startcheck":            {},
 	"internal/tcp":                   {},
 	"internal/exchange":              {may: []string{"internal/httpserver"}},
+	"internal/keyupdate":             {},
 	"internal/logqueue":              {},
 	"internal/heappace":              {},
 	"internal/framing":               {pure: true},

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/claviger/claviger/internal/keyupdate"
 	"github.com/claviger/claviger/internal/monotonic"
 )
 
@@ -205,6 +206,9 @@ func (c *limitedConn) SetWriteDeadline(t time.Time) error {
 
 // Write implements net.Conn.
 func (c *limitedConn) Write(p []byte) (written int, err error) {
+	if err := keyupdate.CheckWrite(p); err != nil {
+		return 0, err
+	}
 	for {
 		n := min(len(p)-written, writeChunkSize)
 		if err := c.setChunkDeadline(); err != nil {

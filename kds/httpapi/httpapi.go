@@ -132,6 +132,7 @@ func Server(h http.Handler, log *slog.Logger) *http.Server {
 		return context.WithValue(ctx, handshakeTimeKey{}, time.Now().Add(-initialAge(c)))
 	}
 	ratls.ConfigureServer(s) // HTTP/1.1 and HTTP/2, and the peer in the context
+	selectHTTP2(s)
 	return s
 }
 
