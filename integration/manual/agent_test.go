@@ -112,7 +112,10 @@ vault secrets enable transit
 func TestAgent(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "node": {"node"}, "seal": {"vault"}, "stranger": nil, "doors": {"openssl"}} {
+	scripts := map[string][]string{
+		"clients": {"vault", "sops"}, "node": {"node"}, "seal": {"vault"}, "signing": {"vault", "openssl"}, "stranger": nil, "doors": {"openssl"},
+	}
+	for name, programs := range scripts {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			needVaultClients(t, programs...)

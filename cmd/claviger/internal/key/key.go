@@ -259,7 +259,8 @@ exist yet, so you can encrypt data for it in advance. The command verifies the c
 --age prints an age recipient.
 
 By default you get the version that programs receive for this name, even after a rotation or recovery, or the newest
-version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --key-version N.`,
+version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --key-version N.
+For transit/NAME you get the newest version, because the agent signs with that. A note on standard error says if a newer version exists.`,
 		Example: `  claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -299,6 +300,15 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 				reply, err := c.PublicKey(ctx, req)
 				if err != nil {
 					return err
+				}
+				if !s.JSON {
+					note, err := describeNewerVersion(ctx, c, req, reply.Version)
+					if err != nil {
+						return err
+					}
+					if note != "" {
+						fmt.Fprintln(s.Err, note)
+					}
 				}
 				if asPEM {
 					return printPEM(s, reply)

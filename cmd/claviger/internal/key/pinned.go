@@ -11,11 +11,18 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
+// transitPrefix begins the names under which the agent derives its transit keys.
+const transitPrefix = "transit/"
+
 // versionInUse returns the version that programs receive for a key name, and a note for the user if that version is uncertain.
 // A version consists of a root generation and a counter. A name is pinned once the cluster has recorded which version its
 // programs use. If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
 func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
+	ofTransit := !forApp && strings.HasPrefix(req.Name, transitPrefix)
+	if ofTransit && (req.Version.Counter > 0 || !governed) {
+		return transitVersion(cmp.Or(req.Version.Counter, 1)), "", nil
+	}
 	if req.Version.Counter > 0 && (forApp || !governed) {
 		return req.Version, "", nil
 	}
@@ -30,6 +37,9 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: use that image's --policy", req.Name)
 	case forApp && !governed:
 		return api.Version{Generation: api.FirstGeneration, Counter: 1}, "", nil
+	case ofTransit:
+		// The pin of a transit key is the oldest version that it still verifies. The agent signs with the newest.
+		v = transitVersion(max(versions.Live.Counter, versions.Pinned.Counter))
 	case versions.Pinned.Counter > 0:
 		v = versions.Pinned
 	default:
@@ -42,6 +52,29 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", workloadkeys.VersionText(v))
 	}
 	return v, note, nil
+}
+
+// transitVersion returns the version that the agent requests for a counter. It always uses the counter's own root.
+func transitVersion(counter uint64) api.Version {
+	return api.Version{Generation: api.FirstGeneration, Counter: counter}
+}
+
+// describeNewerVersion returns a note if the policy has a later key version than the one of a public key. A rotation often
+// follows a revocation, so a revoked build may know the private key of an earlier version.
+func describeNewerVersion(ctx context.Context, c *client.Client, req api.PublicKeyRequest, got api.Version) (string, error) {
+	if !strings.HasPrefix(req.Constraint, "POLICY:") {
+		return "", nil
+	}
+	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
+	if err != nil {
+		return "", fmt.Errorf("look up the newest key version: %w", err)
+	}
+	newest := versions.Live.Counter
+	if got.Counter >= newest {
+		return "", nil
+	}
+	return fmt.Sprintf("This is key version %d, and the newest is %d. A build that was revoked before the rotation may know its private key. "+
+		"For the newest, pass --key-version %d.", got.Counter, newest, newest), nil
 }
 
 // defaultVersion returns the version that 'key derive' requests if no flag names a root. Under a policy, that is the one which

@@ -29,7 +29,7 @@ Every allowed build obtains the new version, so rotate only after a revocation h
 
 Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program of 'claviger run'
 keeps its version until it has re-encrypted its data. A Go program seals new blobs with the new version, and must seal its earlier
-blobs again: see docs/how-to/rotation.md.
+blobs again: see docs/how-to/rotation.md. The agent's transit keys also switch to the new version, so verifiers need their new public keys.
 'claviger key inventory' shows which workloads still use old versions.
 
 The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
