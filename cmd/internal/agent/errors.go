@@ -28,6 +28,12 @@ type unconfirmedError struct{}
 func (unconfirmedError) Error() string { return "the cluster is waiting for the policy's approvers" }
 func (unconfirmedError) Unwrap() error { return ErrInvalid }
 
+// disabledError is the cluster's refusal of a disabled key version. It matches ErrInvalid, but omits that error's text, because
+// the request works again as soon as the approvers enable the version.
+type disabledError struct{ error }
+
+func (e disabledError) Unwrap() []error { return []error{e.error, ErrInvalid} }
+
 // classifyError wraps an error of the cluster's client in the matching error of this package. It returns nil, and errors that
 // already match one, unchanged.
 func classifyError(err error) error {
@@ -35,6 +41,9 @@ func classifyError(err error) error {
 		if errors.Is(err, class) {
 			return err
 		}
+	}
+	if errors.Is(err, workloadkeys.ErrDisabled) {
+		return disabledError{err}
 	}
 	return fmt.Errorf("%w: %w", classOf(err), err)
 }
@@ -46,8 +55,7 @@ func classOf(err error) error {
 	case errors.Is(err, workloadkeys.ErrUnconfirmed):
 		return ErrUnconfirmed
 	case errors.Is(err, workloadkeys.ErrRetired), errors.Is(err, workloadkeys.ErrNoVersion),
-		errors.Is(err, workloadkeys.ErrDisabled), errors.Is(err, workloadkeys.ErrWaiting),
-		errors.Is(err, client.ErrSecretValue),
+		errors.Is(err, workloadkeys.ErrWaiting), errors.Is(err, client.ErrSecretValue),
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid
 	}

@@ -44,3 +44,24 @@ start_vault
 soon grep -q 'message authentication failed' vault.log
 refused 'Sealed +true' server status
 echo "PASSED: with the keys of another image Vault stays sealed: $(server status | grep Sealed | tr -s ' ')"
+
+# Vault encrypts its root key again only when it unseals. So it must restart between a rotation and the disabling of the old version.
+stop "$VAULT"
+stop "$AGENT"
+claviger key rotate acme/shop --key alice
+claviger key disable acme/shop --key-version 1 --key alice
+start_agent --machine m1 --image shop --policy "$POLICY"
+start_vault
+soon grep -q 'claviger key enable' vault.log
+refused 'Sealed +true' server status
+refused '^0$' grep -c 'does not support' vault.log
+claviger key enable acme/shop --key alice
+soon says '^kept$' server kv get -field=text kv/note
+echo "PASSED: without a restart after the rotation, Vault stays sealed until 'key enable'"
+stop "$VAULT"
+claviger key disable acme/shop --key-version 1 --key alice
+stop "$AGENT"
+start_agent --machine m1 --image shop --policy "$POLICY"
+start_vault
+soon says '^kept$' server kv get -field=text kv/note
+echo "PASSED: once it has unsealed after the rotation, Vault no longer needs the old version"
