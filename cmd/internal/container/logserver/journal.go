@@ -18,17 +18,20 @@ import (
 // launcherIdentifier marks the reports of a launcher. What its container prints has the unit's name as its identifier.
 const launcherIdentifier = "claviger-system"
 
+const unitSuffix = ".service"
+
 // matchesFor returns journalctl's arguments that select a query's services. They come from the manifest, and never from the request.
 func (s *server) matchesFor(query logapi.Query) ([]string, error) {
 	if query.System {
 		return nil, nil
 	}
-	var names, fromUnits, aboutUnits []string
+	var names, fromUnits, aboutUnits, identifiers []string
 	for _, service := range s.Application.Services {
 		names = append(names, service.Name)
 		if len(query.Services) == 0 || slices.Contains(query.Services, service.Name) {
 			fromUnits = append(fromUnits, "_SYSTEMD_UNIT="+service.Unit())
 			aboutUnits = append(aboutUnits, "UNIT="+service.Unit())
+			identifiers = append(identifiers, "SYSLOG_IDENTIFIER="+strings.TrimSuffix(service.Unit(), unitSuffix))
 		}
 	}
 	for _, name := range query.Services {
@@ -36,7 +39,12 @@ func (s *server) matchesFor(query logapi.Query) ([]string, error) {
 			return nil, fmt.Errorf("there is no service %.60q; the services are %s", name, strings.Join(names, ", "))
 		}
 	}
-	return slices.Concat(fromUnits, []string{"+", "_UID=0"}, aboutUnits), nil
+	// If journald is behind, a launcher may have ended before its unit is looked up. Its output then has only the identifier.
+	return slices.Concat(
+		fromUnits,
+		[]string{"+", "_UID=0"}, aboutUnits,
+		[]string{"+", "_UID=0", "_TRANSPORT=stdout"}, identifiers,
+	), nil
 }
 
 // journalOptions does not combine --since with --lines, because some versions of journalctl then print the oldest lines.
@@ -139,6 +147,9 @@ func (r journalRecord) toEntry(serviceOfUnit map[journalField]string) logapi.Ent
 	entry := logapi.Entry{Time: time.UnixMicro(r.Microseconds).UTC(), Text: string(r.Message)}
 	if len(entry.Text) > logapi.MaxText {
 		entry.Text = entry.Text[:logapi.MaxText-len("…")] + "…"
+	}
+	if r.FromUnit == "" && r.Transport == "stdout" && r.UID == "0" && serviceOfUnit[r.Identifier+unitSuffix] != "" {
+		r.FromUnit = r.Identifier + unitSuffix // systemd has chosen this identifier, and the container cannot change it
 	}
 	switch {
 	case serviceOfUnit[r.FromUnit] != "":

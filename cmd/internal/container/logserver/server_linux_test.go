@@ -62,6 +62,20 @@ func TestQueriesSelectEntries(t *testing.T) {
 	}
 }
 
+func TestOutputOfAnEndedLauncherIsFound(t *testing.T) {
+	g := startGuest(t)
+	g.appendToJournal(time.Now(),
+		[]string{"_UID=0", "_TRANSPORT=stdout", "SYSLOG_IDENTIFIER=container-web", "MESSAGE=the reason"},
+		[]string{"_UID=0", "_TRANSPORT=stdout", "SYSLOG_IDENTIFIER=container-db", "MESSAGE=another service"},
+		[]string{"_UID=33", "_TRANSPORT=stdout", "SYSLOG_IDENTIFIER=container-web", "MESSAGE=not a launcher"},
+	)
+	got, err := g.readLogs(g.connectAs(reader), logapi.Query{Tail: logapi.AllEntries, Services: []string{"web"}})
+	must(t, err)
+	if want := []string{"web|the reason"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestLongEntriesDoNotHideLaterOnes(t *testing.T) {
 	g := startGuest(t)
 	longest := strings.Repeat("\x01", logapi.MaxText)
