@@ -2,6 +2,7 @@
 // integration/typescript/policy_test.go.
 
 import { App, AttestationError, HostError, verifyAttestation, verifyQuote, type AttestationCode, type Code, type Policy } from '../src/index.js';
+import { compilePolicy } from '../src/attest/policy.js';
 
 /** Attestation documents of apps, by their descriptions. */
 export interface Setting { now: number; root: string; documents: Record<string, Record<string, unknown>> }
@@ -89,6 +90,12 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	await expect('an old machine whose status is allowed', 'accepted', judge(old, policy(build, { tcb: ['UpToDate', 'OutOfDate'] })));
 	await expect('other advisories', 'tcb_status', judge(old, policy(build, { tcb: ['OutOfDate'], advisories: ['INTEL-SA-00828'] })), 'INTEL-SA-01153');
 	await expect('these advisories', 'accepted', judge(old, policy(build, { tcb: ['OutOfDate'], advisories: ['INTEL-SA-00828', 'INTEL-SA-01153'] })));
+	const limited = compilePolicy(policy(build, { tcb: ['OutOfDate'], advisories: ['INTEL-SA-00615'] }));
+	const unexplained = { status: 'OutOfDate', advisories: [] };
+	for (const advisories of [[], ['INTEL-SA-00615']]) {
+		const tcb = { ...claims.tcb, status: 'OutOfDate' as const, advisories, platform: unexplained };
+		await expect('unnamed missing fixes', 'tcb_status', Promise.resolve({ ...claims, tcb }).then(limited.check), 'does not name all missing fixes');
+	}
 	await expect('an old machine of AMD’s', 'tcb_status', judge('snp on an old machine', policy(guest)), 'OutOfDate (AMD-SB-');
 	await expect('an old AMD machine whose status is allowed', 'accepted', judge('snp on an old machine', policy(guest, { tcb: ['OutOfDate'], minEvaluation: 1000 })));
 	await expect('an old AMD revocation list', 'old_collateral', judge('snp', policy(guest, { maxCollateralDays: 4, now: () => new Date(now + 5 * day) })), 'revocation list');

@@ -83,10 +83,14 @@ function checkTCB({ tcb }: Claims, acceptedStatuses: string[], acceptedAdvisorie
 		const advisoryList = advisories.length === 0 ? '' : ` (${advisories.join(', ')})`;
 		throw refusal('tcb_status', `the machine is ${status}${advisoryList}, and the policy accepts ${acceptedStatuses.join(', ')}`);
 	}
-	if (status === 'UpToDate') return;
-	const accepted = acceptedAdvisories ?? advisories; // without a list, the policy accepts all
-	const others = advisories.filter((advisory) => !accepted.includes(advisory));
+	if (status === 'UpToDate' || acceptedAdvisories === undefined) return; // without a list, the policy accepts all
+	const others = advisories.filter((advisory) => !acceptedAdvisories.includes(advisory));
 	if (others.length > 0) throw refusal('tcb_status', `the machine is ${status}, with advisories that the policy does not accept: ${others.join(', ')}`);
+
+	// Intel lists no advisories in TCB info of version 2, and none for some levels of quoting enclaves, TDX modules and TDX platforms.
+	const parts = [tcb.platform, tcb.qe, ...(tcb.module ? [tcb.module] : [])];
+	const hasUnexplainedPart = parts.some((part) => part.status !== '' && part.status !== 'UpToDate' && part.advisories.length === 0);
+	if (advisories.length === 0 || hasUnexplainedPart) throw refusal('tcb_status', `the machine is ${status}, and the collateral does not name all missing fixes`);
 }
 
 function checkEvaluationNumber({ tcb }: Claims, min: number): void {
