@@ -32,6 +32,7 @@ type initFlags struct {
 	threshold, moves                    uint64
 	tickets, fromNodes, aws             bool
 	image                               clusterspec.Image
+	pccs                                pccsFlags
 }
 
 func clusterInitCommand(s *cli.Streams) *cobra.Command {
@@ -81,6 +82,7 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 		"`number` of times that the join key may reschedule nodes to other machines; 0 creates no join key")
 	flags.BoolVar(&f.tickets, "tickets", false, "require 'claviger cluster join' for each node after the first")
 	flags.BoolVar(&f.aws, "aws", false, "accept apps on AWS from the start, as 'claviger cluster aws --allow' would later; nodes on AWS imply it")
+	f.pccs.register(cmd, "`URL` of the PCCS from which the nodes and the commands fetch collateral; default Intel's own service")
 	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
 	return cmd
 }
@@ -107,6 +109,9 @@ type bootstrapPlan struct {
 	overNetwork bool   // the node policy was fetched from the nodes, with --from-nodes
 	kind        string // kind of the simulated machines
 	joinKey     string // content of the secret join key file
+
+	settings clusterspec.Settings // for cluster.yaml
+	pccsCA   string               // content of the file with the PCCS's certificate
 }
 
 func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
@@ -158,6 +163,9 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 		plan.OpenSlots = uint64(len(plan.Nodes) - 1) // one for each node after the first
 	}
 
+	if err := f.readPCCS(s, plan); err != nil {
+		return nil, err
+	}
 	if err := f.buildNodePolicy(ctx, s, plan); err != nil {
 		return nil, err
 	}
@@ -190,6 +198,17 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 		return nil, &cli.UsageError{Err: err}
 	}
 	return plan, nil
+}
+
+// readPCCS adds the PCCS that the flags name to the plan.
+func (f *initFlags) readPCCS(s *cli.Streams, plan *bootstrapPlan) error {
+	service, err := f.pccs.readService(s)
+	if err != nil || service == nil {
+		return err
+	}
+	plan.pccsCA = service.CA
+	plan.settings, err = clusterspec.PCCSSettings(service)
+	return err
 }
 
 // buildNodePolicy sets the plan's node policy from --constraint and from the machines. If the machines are simulated, it
@@ -241,7 +260,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, p
 	for i, name := range names {
 		var m machine
 		if f.fromNodes {
-			m, err = queryMachine(ctx, s, name, f.sim, plan.Dir)
+			m, err = f.queryMachine(ctx, s, name, plan.Dir)
 		} else {
 			m, err = readMachine(s, name)
 		}
@@ -358,7 +377,11 @@ func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 		return remedy.Path(filepath.Join(plan.Dir, n.Slot, filepath.Join(name...)))
 	}
 	first := plan.Nodes[0]
-	fmt.Fprintf(w, "\nOr copy each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
+	copied := "each folder"
+	if plan.pccsCA != "" {
+		copied = "each folder, with " + manageapi.PCCSCAFile + " in it,"
+	}
+	fmt.Fprintf(w, "\nOr copy %s to its machine. Start the first node, and let the operators read and sign its statement:\n\n", copied)
 	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, pathOf(first, nodeFile))
 	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", pathOf(first, "data", "genesis", node.StatementFile), simFlag)
 	if len(plan.Nodes) > 1 {

@@ -82,12 +82,12 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 }
 
 // queryMachine is like readMachine, but attests a node through its setup endpoint.
-func queryMachine(ctx context.Context, s *cli.Streams, address, sim, dir string) (machine, error) {
+func (f *initFlags) queryMachine(ctx context.Context, s *cli.Streams, address, dir string) (machine, error) {
 	c, err := newSetupClient(address)
 	if err != nil {
 		return machine{}, err
 	}
-	flags := setupFlags{Sim: sim, Timeout: defaultNodeTimeout, Dir: dir}
+	flags := setupFlags{Sim: f.sim, Timeout: defaultNodeTimeout, Dir: dir, pccs: f.pccs}
 	view, err := flags.AttestMachine(ctx, s, c, WithoutKernelHashes, nil)
 	if err != nil {
 		return machine{}, err

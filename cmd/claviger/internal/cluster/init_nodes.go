@@ -85,6 +85,9 @@ func (plan *bootstrapPlan) folderFiles() []files.New {
 			list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: plan.joinKey, Secret: true})
 		}
 	}
+	if plan.pccsCA != "" {
+		list = append(list, files.New{Name: manageapi.PCCSCAFile, Content: plan.pccsCA})
+	}
 	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal())})
 }
 
@@ -99,10 +102,11 @@ func (plan *bootstrapPlan) buildSpec(setupKey string) *clusterspec.Spec {
 	}
 
 	spec := &clusterspec.Spec{
-		Nodes:   map[string]string{},
-		Image:   plan.image,
-		Access:  map[string]clusterspec.Grant{"setup": {Key: setupKey, Role: string(manageapi.Admin)}},
-		Genesis: genesis,
+		Nodes:    map[string]string{},
+		Image:    plan.image,
+		Access:   map[string]clusterspec.Grant{"setup": {Key: setupKey, Role: string(manageapi.Admin)}},
+		Genesis:  genesis,
+		Settings: plan.settings,
 	}
 	for _, n := range plan.Nodes {
 		spec.Nodes[n.Slot] = n.Peer

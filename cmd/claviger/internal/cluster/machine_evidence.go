@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"path/filepath"
 	"regexp"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -26,7 +24,9 @@ import (
 type setupFlags struct {
 	Sim     string
 	Timeout time.Duration
-	Dir     string // the cluster folder, which may contain collateral
+	Dir     string // the cluster folder, which may contain collateral, or name a service for it
+
+	pccs pccsFlags // for the commands that run without a cluster folder
 }
 
 const defaultNodeTimeout = 2 * time.Minute
@@ -73,6 +73,7 @@ ADDRESS as for 'claviger cluster init --node'.`,
 		},
 	}
 	f.register(cmd)
+	f.pccs.register(cmd, "`URL` of a PCCS, if the node cannot reach Intel")
 	cmd.Flags().BoolVar(&kernelHashes, "kernel-hashes", false,
 		"the host adds the hashes of the kernel to the measurements of SEV-SNP guests, as for 'claviger here'")
 	return cmd
@@ -112,10 +113,8 @@ func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *Machi
 		return nodepolicy.Check(nodePolicy, v, now)
 	}
 	judge := &quote.Judge{Verifier: verifier, Admit: admit}
-	if collateral, err := f.collateralFor(ctx, ev, verifier, now); err != nil {
-		view.Evidence = quote.Refused(errors.New(
-			"the node has no collateral; it must reach the service of Intel or AMD. Try again in a minute, and then read its console. " +
-				"For a node without that access, run 'claviger collateral fetch --collateral-dir DIR/collateral' with the cluster's folder"))
+	if collateral, err := f.collateralFor(ctx, s, ev, verifier, now); err != nil {
+		view.Evidence = quote.Refused(err)
 	} else {
 		view.Evidence = judge.Decide(ev.Quote, collateral, now)
 	}
@@ -142,24 +141,6 @@ func (c *MachineClient) getEvidence(ctx context.Context) (ev manageapi.Evidence,
 		return decodeResponse(r, &ev)
 	})
 	return ev, binding, err
-}
-
-// collateralFor returns the collateral that came with the evidence. It falls back on the collateral in the cluster folder,
-// because a new node without Internet access has none.
-func (f *setupFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
-	collateral, err := attest.ParseCollateral(ev.Collateral)
-	if err == nil {
-		return collateral, nil
-	}
-	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{
-		Path:     filepath.Join(f.Dir, manageapi.CollateralDir),
-		Verifier: v,
-		Clock:    func() time.Time { return now },
-	})
-	if err != nil {
-		return nil, err
-	}
-	return own.Collateral(ctx, ev.Quote)
 }
 
 // NewVerifier returns a verifier and the time at which to verify. It accepts a simulated machine only if the user has

@@ -44,11 +44,7 @@ func Attachments(s *cli.Streams, dir, machine string, configuration []byte) (sta
 			return stage, cli.Usagef("the settings name the file %q, but a machine accepts it only as %s. Write that name, and copy or link the file to %s",
 				value, name, filepath.Join(dir, name))
 		}
-		path := filepath.Join(dir, machine, name)
-		if _, err := os.Lstat(path); err != nil {
-			path = filepath.Join(dir, name)
-		}
-		stage.Files[name], err = s.ReadText(path, manageapi.MaxStagedFile)
+		stage.Files[name], err = s.ReadText(attachmentPath(dir, machine, name), manageapi.MaxStagedFile)
 		if errors.Is(err, fs.ErrNotExist) && name == manageapi.PublicKeyFile {
 			return stage, fmt.Errorf("%w\nThe settings name this key, and git ignores it. Copy it from the operator who has it", err)
 		}
@@ -66,6 +62,15 @@ func Attachments(s *cli.Streams, dir, machine string, configuration []byte) (sta
 		stage.Collateral, err = readBundles(filepath.Join(dir, manageapi.CollateralDir))
 	}
 	return stage, err
+}
+
+// attachmentPath returns the path of a PEM file in the machine's own folder if it exists there, and otherwise its path in dir.
+func attachmentPath(dir, machine, name string) string {
+	path := filepath.Join(dir, machine, name)
+	if _, err := os.Lstat(path); err != nil {
+		return filepath.Join(dir, name)
+	}
+	return path
 }
 
 // checkPEMFiles makes the checks that a machine makes when it receives these files.

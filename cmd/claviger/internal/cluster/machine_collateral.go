@@ -1,0 +1,158 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/pcs"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/remedy"
+)
+
+// pccsFlags name the PCCS of a site.
+type pccsFlags struct{ url, caFile string }
+
+func (f *pccsFlags) register(cmd *cobra.Command, urlHelp string) {
+	cmd.Flags().StringVar(&f.url, "pccs", "", urlHelp)
+	cmd.Flags().StringVar(&f.caFile, "pccs-ca", "", "`file` with the certificate of the PCCS or of its CA, if that is not a public one")
+}
+
+// readService returns the service that the flags name, or nil if they name none.
+func (f *pccsFlags) readService(s *cli.Streams) (*platform.Collateral, error) {
+	if f.url == "" && f.caFile != "" {
+		return nil, cli.Usagef("--pccs-ca needs --pccs")
+	}
+	if f.url == "" {
+		return nil, nil
+	}
+	service := &platform.Collateral{URL: f.url, Names: platform.SettingNames{URL: "--pccs", CA: "--pccs-ca"}}
+	if f.caFile == "" {
+		return service, nil
+	}
+	raw, err := s.ReadText(f.caFile, manageapi.MaxStagedFile)
+	if err != nil {
+		return nil, err
+	}
+	if len(raw) == 0 {
+		return nil, cli.Usagef("--pccs-ca %s: the file is empty", f.caFile)
+	}
+	service.CA = string(raw)
+	return service, nil
+}
+
+// collateralFor returns the collateral with which to verify a machine's evidence. A new machine knows only the vendor's own
+// service, because it receives its settings after it was verified. So if it sends no collateral, this function tries the
+// cluster folder, and then the services that the operators have named.
+func (f *setupFlags) collateralFor(
+	ctx context.Context, s *cli.Streams, ev manageapi.Evidence, v *attest.Verifier, now time.Time,
+) (*attest.Collateral, error) {
+	if collateral, err := attest.ParseCollateral(ev.Collateral); err == nil {
+		return collateral, nil
+	}
+	if collateral, err := attest.NitroCollateral(ev.Quote); err == nil {
+		return collateral, nil
+	}
+	if _, err := attest.ParseEvidence(ev.Quote); err != nil {
+		return nil, err // no collateral would help, for example if the quote has no PCK certificate
+	}
+	request, err := pcs.RequestFor(ev.Quote)
+	if err != nil {
+		return nil, err
+	}
+
+	dir := filepath.Join(f.Dir, manageapi.CollateralDir)
+	collateral, folderErr := readCollateral(ctx, dir, ev.Quote, v, now)
+	if folderErr == nil {
+		return collateral, nil
+	}
+
+	services, err := f.servicesFor(s, request)
+	if err != nil {
+		return nil, err
+	}
+	if len(services) == 0 {
+		return nil, fmt.Errorf("the machine has sent no collateral, and %s has no valid copy: %w\n%s", dir, folderErr, collateralAdvice(request, dir))
+	}
+	var failures []error
+	for _, service := range services {
+		collateral, err := fetchCollateral(ctx, service, request, v, now)
+		if err == nil {
+			return collateral, nil
+		}
+		failures = append(failures, err)
+	}
+	return nil, fmt.Errorf("the machine has sent no collateral, and this command could not fetch it: %w", errors.Join(failures...))
+}
+
+// servicesFor returns the services that the flags or the cluster folder name for the vendor of a request.
+func (f *setupFlags) servicesFor(s *cli.Streams, r pcs.Request) (services []platform.Collateral, err error) {
+	fromFlags, err := f.pccs.readService(s)
+	if err != nil {
+		return nil, err
+	}
+	var candidates []platform.Collateral
+	if fromFlags != nil {
+		candidates = []platform.Collateral{*fromFlags}
+	} else if f.Dir != "" {
+		candidates, err = clusterspec.CollateralServices(f.Dir)
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, c := range candidates {
+		url := c.URL
+		if r.TEE == attest.SNP {
+			url = c.AMDURL
+		}
+		if url != "" {
+			services = append(services, c)
+		}
+	}
+	return services, nil
+}
+
+func readCollateral(ctx context.Context, dir string, quote []byte, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
+	d, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: dir, Verifier: v, Clock: func() time.Time { return now }})
+	if err != nil {
+		return nil, err
+	}
+	return d.Collateral(ctx, quote)
+}
+
+func fetchCollateral(ctx context.Context, service platform.Collateral, r pcs.Request, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
+	client, err := service.NewClient(pcs.Config{Verifier: v, Clock: func() time.Time { return now }})
+	if err != nil {
+		return nil, err
+	}
+	if r.TEE != attest.SNP { // only Intel publishes early data
+		r.Update = service.Update
+	}
+	set, err := client.Fetch(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return set.Collateral, nil
+}
+
+// collateralAdvice says how to verify a machine that cannot reach its vendor.
+func collateralAdvice(r pcs.Request, dir string) string {
+	vendor := "Intel"
+	setting := "your PCCS as settings.collateral.url in cluster.yaml, or with --pccs if there is no such file yet"
+	family := fmt.Sprintf("--fmspc %x --ca %s", r.FMSPC, r.CA)
+	if r.TEE == attest.SNP {
+		vendor = "AMD"
+		setting = "a mirror as settings.collateral.amd_url in cluster.yaml"
+		family = "--ca " + r.CA
+	}
+	return fmt.Sprintf("If the machine can reach %s, try again in a minute, and then read its console. Otherwise name %s. Or run:\n"+
+		"  claviger collateral fetch --tee %s %s --collateral-dir %s", vendor, setting, r.TEE, family, remedy.Path(dir))
+}
