@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -63,6 +64,23 @@ func Replace(which string, d *govern.Document, after api.ID) Change {
 // Allow adds a build to the policy with the given name or id.
 func Allow(which string, build govern.Alternative) Change {
 	return allowChosen(which, func(*govern.Document) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
+}
+
+// AllowWithStatuses is like Allow, but accepts only machines with one of the given TCB statuses. It refuses a policy whose entries for
+// that platform have another requirement, because they would keep accepting other machines, or the new entry would drop a limit of theirs.
+func AllowWithStatuses(which string, build govern.Alternative, statuses []string) Change {
+	build.TCB = &govern.TCB{Accept: statuses}
+	return allowChosen(which, func(current *govern.Document) ([]govern.Alternative, error) {
+		for _, entry := range current.Allow {
+			likeEntry := build
+			likeEntry.TCB = entry.TCB
+			if buildmatch.KindOf(entry) == buildmatch.KindOf(build) && !access.SameEntry(likeEntry, build) {
+				return nil, cli.Usagef("the policy has an entry with another firmware requirement, which --accept-tcb would not change.\n" +
+					"Edit tcb in the output of 'claviger policy show POLICY --document', and submit it with 'claviger policy propose'")
+			}
+		}
+		return []govern.Alternative{build}, nil
+	})
 }
 
 // AllowFirmware adds the entries that extend returns, given the policy's entries that could run on Google's firmware.

@@ -13,6 +13,7 @@ import (
 
 func policyAllowCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
+	var statuses []string
 	cmd := &cobra.Command{
 		Use: "allow POLICY BUILD", Short: "Allow a build to obtain the policy's keys",
 		Long: `Proposes to add a build to the policy. BUILD is its measurements, as 'claviger measure' prints them: C:<mrenclave> for SGX, or
@@ -20,7 +21,8 @@ TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…> for TDX. An AWS instance is NITROT
 _PCR12. A Nitro Enclave is NITRO:<pcr0> with NITRO_PCR1 and NITRO_PCR2; add NITRO_PCR3 to pin its parent's IAM role.
 
 Compare the measurements with a build that you trust. Other builds stay allowed until you run 'claviger policy revoke'.
-The new entry gets the firmware requirement (tcb, min_tcb) that the policy's entries for its platform share.
+The new entry gets the firmware requirement (tcb, min_tcb) that the policy's entries for its platform share. For the first
+entry, set one with --accept-tcb. A fully patched SGX server usually has the status SWHardeningNeeded.
 ` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
@@ -30,10 +32,18 @@ The new entry gets the firmware requirement (tcb, min_tcb) that the policy's ent
 			if err != nil {
 				return err
 			}
-			return f.Run(cmd.Context(), admin.Allow(args[0], build))
+			if !cmd.Flags().Changed("accept-tcb") {
+				return f.Run(cmd.Context(), admin.Allow(args[0], build))
+			}
+			if len(statuses) == 0 {
+				return cli.Usagef("--accept-tcb is empty; name the statuses, such as UpToDate,SWHardeningNeeded")
+			}
+			return f.Run(cmd.Context(), admin.AllowWithStatuses(args[0], build, statuses))
 		},
 	}
 	f.Register(s, cmd.Flags())
+	cmd.Flags().StringSliceVar(&statuses, "accept-tcb", nil,
+		"the only TCB `statuses` that the build's machines may have, such as UpToDate,SWHardeningNeeded")
 	return cmd
 }
 

@@ -53,6 +53,24 @@ func TestAllowKeepsTheFirmwareRequirement(t *testing.T) {
 	})
 }
 
+func TestAllowSetsTheFirstFirmwareRequirement(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		const patched = " --accept-tcb UpToDate,SWHardeningNeeded"
+		s.writePolicy("shop", "old")
+		s.expectExit(0, applyFolder+bothKeys)
+		s.expectExit(2, "policy allow acme/shop "+buildOf("old")+patched, "another firmware requirement")
+		s.expectExit(2, "policy allow acme/shop "+buildOf("new")+patched, "another firmware requirement")
+
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		s.expectExit(2, "policy allow acme/shop "+buildOf("new")+" --accept-tcb=", "is empty")
+		s.expectExit(2, "policy allow acme/shop "+buildOf("new")+" --accept-tcb Patched", "not an acceptable status")
+		s.expectExit(0, "policy allow acme/shop "+buildOf("new")+patched+bothKeys, "SWHardeningNeeded")
+		s.expectExit(0, "policy allow acme/shop "+buildOf("next")+patched, "SWHardeningNeeded")
+		s.expectExit(0, "policy allow acme/shop "+buildOf("next"), "SWHardeningNeeded")
+	})
+}
+
 func TestRemovedApproverIsStillAWriter(t *testing.T) {
 	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
