@@ -72,7 +72,7 @@ func guidedWays() []guidedWay {
 	withConstraint := passage{otherPlatforms, "**2. Configure the node**"}
 	aws, google := passage{page: "docs/how-to/aws.md"}, passage{page: "docs/how-to/google.md"}
 	tdx := passage{page: "docs/how-to/tdx.md"}
-	ego := passage{"docs/how-to/sgx.md", "ego uniqueid"}
+	ego := passage{"docs/how-to/sgx.md", "## Bootstrap the cluster"}
 	return append(ways,
 		guidedWay{workload: "key node", platform: onNitroTPM, source: measureImage[onNitroTPM], init: bootstrap},
 		guidedWay{workload: "key node", platform: onXeon, source: measureImage[onXeon], init: bootstrap},

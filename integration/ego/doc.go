@@ -28,7 +28,7 @@
 //   - The size of the enclave's heap. EGo takes all of a mapping from it at once, also what nobody touches.
 //   - EGo's os.RemoveAll, which works by path. For stock Go's, a guest may open directories and remove names relative to an open
 //     directory, which EGo refuses. TestNoCallsRelativeToADirectory makes sure that the product has no other use for that.
-//   - 'ego sign', and so MRENCLAVE.
+//   - The computation of MRENCLAVE, and EGo's runtime in a bundle. testdata/tools/ego says what it imitates of EGo's command.
 //   - Name lookups. EGo's C library makes them, and each holds a thread: the function host has four at a time.
 //   - What it costs to leave an enclave, and all that hardware does. Nothing here has run in an enclave.
 //

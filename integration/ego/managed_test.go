@@ -78,27 +78,23 @@ func (s *site) startManagedNodeOn(slot, machine string) *process {
 func (s *site) initManagedCluster() {
 	s.t.Helper()
 	s.writeFile("alice.txt", s.runClaviger("cluster", "operator-key", "--out", "alice.key", "--share-key", "alice-share.key"))
+	pccs := s.startPrivatePCCS()
 	s.runClaviger("cluster", "init", "production", "--sim", "world.json", "--constraint", nodeImage.Constraint(), "--operator", "alice.txt",
-		"--node", s.addressAt(1), "--node", s.addressAt(2), "--node", s.addressAt(3))
-	s.useSimulatedCollateral()
+		"--pccs", pccs, "--pccs-ca", "pccs.pem", "--node", s.addressAt(1), "--node", s.addressAt(2), "--node", s.addressAt(3))
+	s.managedCollateral = fmt.Sprintf("collateral: {url: %q, ca_file: pccs-ca.pem}", pccs)
 }
 
-// useSimulatedCollateral completes the operator's folder. The new machines cannot reach Intel, so it gets collateral for their first
-// evidence, and names a PCCS for the time after that.
-func (s *site) useSimulatedCollateral() {
+// startPrivatePCCS starts a PCCS with a self-signed certificate, which it saves as pccs.pem. It returns the URL.
+func (s *site) startPrivatePCCS() string {
 	s.t.Helper()
-	s.runClaviger("sim", "quote", "--sim", "world.json", "--machine", "a", "--image", "any", "--out", "quote.bin")
-	s.runClaviger("collateral", "fetch", "--quote", "quote.bin", "--url", s.pccs, "--root", "root.pem", "--dir", "production/collateral")
-
 	intel, err := pcsserver.New(pcsserver.Config{PKI: s.world.PKI(), Clock: s.world.Now, PCCS: true})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	pccs := httptest.NewTLSServer(intel)
 	s.t.Cleanup(pccs.Close)
-	s.writeFile("production/pccs-ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
-	s.managedCollateral = fmt.Sprintf("collateral: {url: %q, ca_file: pccs-ca.pem}", pccs.URL)
-	s.appendToSpec("settings: {" + s.managedCollateral + "}\n")
+	s.writeFile("pccs.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
+	return pccs.URL
 }
 
 func (s *site) appendToSpec(text string) {

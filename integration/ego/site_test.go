@@ -22,6 +22,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -56,6 +57,8 @@ type site struct {
 	running []*process // the enclaves that killEnclave has not yet recorded
 
 	managedCollateral string // the section for daemons with --setup, in YAML
+
+	tcb map[string]attest.Status // of the machines that are not UpToDate, by name
 
 	threads int             // the peak number in any one enclave
 	refused map[refusal]int // by all enclaves that have ended
@@ -140,7 +143,7 @@ func (s *site) startDaemon(name string, image sim.Image, disk time.Duration, rea
 // startOn starts an enclave of image on the simulated machine called name, in the surroundings that h describes.
 func (s *site) startOn(name string, image sim.Image, h host, args ...string) *process {
 	s.t.Helper()
-	machine, err := s.world.Machine(name)
+	machine, err := s.world.Machine(name, sim.WithTCB(s.tcb[name]))
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -29,24 +29,28 @@ type workstation struct {
 	env []string
 }
 
-func newWorkstation(t *testing.T) *workstation {
+// newWorkstation returns a workstation on which the stand-in for EGo's compiler copies the file daemon, in place of building a daemon.
+func newWorkstation(t *testing.T, daemon string) *workstation {
 	t.Helper()
 	w := &workstation{site: newSite(t)}
 	checkout := harness.Checkout()
-	path := []string{filepath.Join(checkout, "integration/ego/testdata/tools"), harness.CommandDir(t, "claviger"), os.Getenv("PATH")}
-	w.env = append(os.Environ(), "PATH="+strings.Join(path, ":"), "SITE="+w.dir, "CHECKOUT="+checkout, "EGOGUEST="+buildGuest(t, guestTags),
+	path := filepath.Join(checkout, "integration/ego/testdata/tools") + ":" + os.Getenv("PATH")
+	w.env = append(os.Environ(), "PATH="+path, "SITE="+w.dir, "CHECKOUT="+checkout, "EGOGUEST="+daemon,
 		"CLAVIGER_SIM="+w.pathOf("world.json"), "CLAVIGER_CLUSTER=")
 	w.writeFile("shell-state", "")
-
-	// The guide writes into deploy/ego, so that folder is a copy. The rest of the checkout is linked.
-	w.typeCommand(`mkdir claviger; ln -s "$CHECKOUT"/* claviger; rm claviger/deploy; mkdir claviger/deploy
-		tar -c -f - -C "$CHECKOUT/deploy" --exclude=mkosi.tools --exclude=mkosi.cache --exclude=mkosi.output . | tar -x -f - -C claviger/deploy`)
-	w.typeCommand("mkdir -p servers/{app.example,other.example," + strings.Join(nodeServers, ",") + "}")
-	for _, image := range []sim.Image{nodeImage, ordersImage} {
+	w.copyCheckout("claviger")
+	w.typeCommand("mkdir -p servers/{app.example,other.example,old.example," + strings.Join(nodeServers, ",") + "}")
+	for _, image := range []sim.Image{nodeImage, runtimeImage, ordersImage} {
 		w.writeFile("enclaves/"+image.Name+".mrenclave", fmt.Sprintf("%x\n", image.MREnclave()))
 	}
-	w.writeOverlay()
 	return w
+}
+
+// copyCheckout creates a checkout in the given folder. The scripts write into deploy/ego, so deploy is a copy. The rest is linked.
+func (w *workstation) copyCheckout(folder string) {
+	w.t.Helper()
+	w.typeCommand(fmt.Sprintf(`to=%q; mkdir -p "$to"; ln -s "$CHECKOUT"/* "$to"; rm "$to/deploy"; mkdir "$to/deploy"
+		tar -c -f - -C "$CHECKOUT/deploy" --exclude=mkosi.tools --exclude=mkosi.cache --exclude=mkosi.output . | tar -x -f - -C "$to/deploy"`, folder))
 }
 
 // writeOverlay changes one source file for the build of the sealing program. A build for EGo refuses a simulated cluster, and has no
@@ -74,16 +78,33 @@ func (w *workstation) writeOverlay() {
 	w.writeFile("overlay.json", fmt.Sprintf(`{"Replace": {%q: %q}}`, w.pathOf("claviger/"+name), w.pathOf("overlay.go")))
 }
 
-// typeCommand runs a command, and answers its questions with yes. The working directory and the selected cluster carry over to the next one.
-func (w *workstation) typeCommand(command string) {
-	w.t.Helper()
-	const saveState = `printf 'cd %q; CLAVIGER_CLUSTER=%q' "$PWD" "$CLAVIGER_CLUSTER" >"$SITE/shell-state"`
+// tryCommand runs a command, and answers its questions with yes. The guide's variables carry over to the next one.
+func (w *workstation) tryCommand(command string) (output string, err error) {
+	const saveState = `printf 'CLAVIGER_CLUSTER=%q node=%q orders=%q' "$CLAVIGER_CLUSTER" "${node:-}" "${orders:-}" >"$SITE/shell-state"`
 	shell := exec.CommandContext(w.t.Context(), "bash", "-euc", ". ./shell-state\n"+command+"\n"+saveState)
 	shell.Dir = w.dir
 	shell.Env = w.env
 	shell.Stdin = strings.NewReader("yes\nyes\n")
-	if output, err := shell.CombinedOutput(); err != nil {
+	raw, err := shell.CombinedOutput()
+	return string(raw), err
+}
+
+// typeCommand is like tryCommand, for a command that must succeed.
+func (w *workstation) typeCommand(command string) (output string) {
+	w.t.Helper()
+	output, err := w.tryCommand(command)
+	if err != nil {
 		w.t.Fatalf("%s: %v\n%s", command, err, output)
+	}
+	return output
+}
+
+// expectFailure runs a command that must fail, and print the given text.
+func (w *workstation) expectFailure(command, text string) {
+	w.t.Helper()
+	output, err := w.tryCommand(command)
+	if err == nil || !strings.Contains(output, text) {
+		w.t.Fatalf("%s ended with %v, want a failure with %q:\n%s", command, err, text, output)
 	}
 }
 
@@ -107,7 +128,7 @@ func (w *workstation) signedSettings(image sim.Image) (settings enclaveSettings)
 	return settings
 }
 
-// requestedStart returns the machine and the arguments for the last 'ego run' on a server.
+// requestedStart returns the machine and the arguments for the last start of an enclave on a server.
 func (w *workstation) requestedStart(server string, image sim.Image) (machine host, args []string) {
 	w.t.Helper()
 	root := filepath.Join("servers", server)
@@ -125,29 +146,31 @@ func (w *workstation) requestedStart(server string, image sim.Image) (machine ho
 	return machine, words[1:]
 }
 
-// startNodes starts the units that the installation script has enabled.
-func (w *workstation) startNodes() (nodes []*process) {
+// startNode starts the unit that the installation script has enabled on the server with the given index in nodeServers.
+func (w *workstation) startNode(i int) *process {
 	w.t.Helper()
 	const rootFile = "/var/lib/clavigerd/root.pem"
-	for i, server := range nodeServers {
-		machine, args := w.requestedStart(server, nodeImage)
-		w.writeFile("servers/"+server+rootFile, w.readFile("root.pem"))
-		node := w.startOn(server, nodeImage, machine, append([]string{"node", "--root", rootFile, "--door", w.addressAt(101 + i)}, args...)...)
-		harness.Await(w.t, &node.Process, "management API")
-		nodes = append(nodes, node)
-	}
-	return nodes
+	server := nodeServers[i]
+	machine, args := w.requestedStart(server, nodeImage)
+	w.writeFile("servers/"+server+rootFile, w.readFile("root.pem"))
+	node := w.startOn(server, nodeImage, machine, append([]string{"node", "--root", rootFile, "--door", w.addressAt(101 + i)}, args...)...)
+	harness.Await(w.t, &node.Process, "management API")
+	return node
 }
 
-// runProgram runs the sealing program on a server until it ends.
+// runProgram runs the sealing program on a server until it ends. It gets those variables of its command that enclave.json declares.
 func (w *workstation) runProgram(server string) (output string, err error) {
 	w.t.Helper()
 	machine, args := w.requestedStart(server, ordersImage)
-	for name, value := range map[string]string{"CLAVIGER_PCCS": w.pccs, "CLAVIGER_WAIT": harness.Timeout.String()} {
-		if !slices.Contains(w.signedSettings(ordersImage).Env, declaredVariable{Name: name, FromHost: true}) {
-			w.t.Fatalf("the project's enclave.json does not take %s from the host", name)
+	variables := strings.Split(w.readFile("servers/"+server+"/environment"), "\x00")
+	for _, variable := range append(variables, "CLAVIGER_WAIT="+harness.Timeout.String()) {
+		name, _, _ := strings.Cut(variable, "=")
+		if slices.Contains(w.signedSettings(ordersImage).Env, declaredVariable{Name: name, FromHost: true}) {
+			machine.environment = append(machine.environment, variable)
 		}
-		machine.environment = append(machine.environment, name+"="+value)
+	}
+	if !slices.ContainsFunc(machine.environment, func(v string) bool { return strings.HasPrefix(v, "CLAVIGER_PCCS=https://127.0.0.1:") }) {
+		w.t.Fatalf("the program would ask Intel for collateral, because it has only these variables: %q", machine.environment)
 	}
 	p := w.startOn(server, ordersImage, machine, args...)
 	err = p.Wait()

@@ -371,7 +371,7 @@ func (a *newApp) templateFiles() ([]files.New, error) {
 	}
 	return append(list,
 		files.New{Name: "cluster.json", Content: string(a.clusterJSON)},
-		files.New{Name: files.Ignore, Content: "/" + a.name + "\n/" + a.name + ".exe\n/data/\n/go.work*\n/private.pem\n*.sender*\n"},
+		files.New{Name: files.Ignore, Content: "/" + a.name + "\n/" + a.name + "-bundle*\n/" + a.name + ".exe\n/data/\n/go.work*\n/private.pem\n*.sender*\n"},
 		gitAttributes,
 	), nil
 }

@@ -64,7 +64,7 @@ func (t sealTemplate) prepareFiles(ctx context.Context, s *cli.Streams, pinned *
 	if !t.app.hardware {
 		list = append(list, files.New{Name: productionPin}) // claviger.Open says how to fill the empty file
 	}
-	ignored := fmt.Sprintf("/%s\n/%[1]s.exe\n/%s\n/claviger-dev/\n/go.work*\n/private.pem\n", t.app.name, sealing.PinFile)
+	ignored := fmt.Sprintf("/%s\n/%[1]s-bundle*\n/%[1]s.exe\n/%s\n/claviger-dev/\n/go.work*\n/private.pem\n", t.app.name, sealing.PinFile)
 	return append(list,
 		files.New{Name: t.pinFile(), Content: string(pin)},
 		// The program and EGo's mount need this folder, also in a clone.

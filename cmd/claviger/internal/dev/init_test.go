@@ -2,7 +2,6 @@ package dev
 
 import (
 	"encoding/json"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -105,23 +104,13 @@ func TestNewAppHasAReproducibleEnclave(t *testing.T) {
 		t.Error("the enclave has no TLS roots, so it cannot fetch collateral")
 	}
 
-	guides := map[string]string{"README.md": project["README.md"]}
-	for _, name := range []string{"docs/how-to/sgx.md"} {
-		raw, err := os.ReadFile(filepath.Join("../../../..", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		guides[name] = string(raw)
+	builds := regexp.MustCompile(`ego-go build .*`).FindAllString(project["README.md"], -1)
+	if len(builds) == 0 {
+		t.Error("README.md has no build with EGo")
 	}
-	for name, text := range guides {
-		builds := regexp.MustCompile(`ego-go build .*`).FindAllString(text, -1)
-		if len(builds) == 0 {
-			t.Errorf("%s has no build with EGo", name)
-		}
-		for _, build := range builds {
-			if !strings.Contains(build, " -trimpath -buildvcs=false ") {
-				t.Errorf("%s: this build depends on its folder: %s", name, build)
-			}
+	for _, build := range builds {
+		if !strings.Contains(build, " -trimpath -buildvcs=false ") {
+			t.Errorf("this build of README.md depends on its folder: %s", build)
 		}
 	}
 }
