@@ -567,6 +567,7 @@ var importTable = map[string]rule{
 	"integration/repository":      {},
 	"integration/typescript":      {},
 	"integration/aws":             {},
+	"integration/docker":          {},
 	"integration/ego":             {},
 	"integration/images":          {},
 	"integration/size":            {},
