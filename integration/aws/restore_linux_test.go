@@ -17,7 +17,8 @@ func (r *reader) backUpAndRestore(readNote string) {
 	}
 
 	restore := r.lines[indexOfLine(r.t, r.lines, "data_snapshot")]
-	r.expectHarmlessFailure("a mistyped snapshot", strings.Replace(restore, "SNAPSHOT", "snap-0123456789abcdef0", 1), `InvalidSnapshot`)
+	mistyped := strings.Replace(restore, "SNAPSHOT", "snap-0123456789abcdef0", 1)
+	r.expectHarmlessFailure("a mistyped snapshot", mistyped, `reading EBS Snapshots: couldn't find resource`)
 	for i := range indexOfLine(r.t, r.lines, "data_snapshot") + 1 {
 		r.lines[i] = strings.Replace(r.lines[i], "SNAPSHOT", snapshot, 1)
 	}
