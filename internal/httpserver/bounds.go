@@ -126,8 +126,8 @@ func (l *limitedListener) releaseSlot(from netip.Addr) {
 	}
 }
 
-// isCrowded reports whether more than half of a limit that applies to the source is in use.
-func (l *limitedListener) isCrowded(from netip.Addr) bool {
+// isAboveHalfLimit reports whether more than half of a limit that applies to the source is in use.
+func (l *limitedListener) isAboveHalfLimit(from netip.Addr) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.open > l.bounds.Conns/2 || l.sources[from] > l.bounds.PerSource/2

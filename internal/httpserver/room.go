@@ -148,13 +148,13 @@ func (g *Guest) Exempt() {
 // Bounded reports whether the connection counts against a Room.
 func (g *Guest) Bounded() bool { return g != nil && !g.exempt.Load() }
 
-// IsCrowded reports whether more than half of a limit on connections is in use, among those that the connection counts against.
-// These are the Bounds of its listener, and its Room.
-func (g *Guest) IsCrowded() bool {
+// IsAboveHalfLimit reports whether more than half of a connection limit is in use. It checks the limits that the connection
+// counts against, which are the Bounds of its listener, and its Room.
+func (g *Guest) IsAboveHalfLimit() bool {
 	if g == nil {
 		return false
 	}
-	if c, ok := unwrapTLS(g.conn).(*limitedConn); ok && c.listener.isCrowded(g.source) {
+	if c, ok := unwrapTLS(g.conn).(*limitedConn); ok && c.listener.isAboveHalfLimit(g.source) {
 		return true
 	}
 	if !g.Bounded() {

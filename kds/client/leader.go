@@ -41,14 +41,16 @@ func (cl call) needsLeader() bool {
 	return cl.path == pathKeys || cl.path == pathRegisters || cl.path == pathReadSecret
 }
 
-type visitKey struct{}
+type secondaryKey struct{}
 
-// withVisit marks the requests to an address as those of a visitor, whom a crowded node sends home. See exchange.VisitHeader.
-func withVisit(ctx context.Context, address string) context.Context {
-	return context.WithValue(ctx, visitKey{}, address)
+// withSecondary marks the requests to an address as using a secondary connection. See exchange.SecondaryHeader.
+func withSecondary(ctx context.Context, address string) context.Context {
+	return context.WithValue(ctx, secondaryKey{}, address)
 }
 
-func isVisit(ctx context.Context, endpoint string) bool { return ctx.Value(visitKey{}) == endpoint }
+func isSecondary(ctx context.Context, endpoint string) bool {
+	return ctx.Value(secondaryKey{}) == endpoint
+}
 
 // callSample counts successful calls that took the same route.
 type callSample struct {
@@ -117,7 +119,7 @@ func (r *leaderRoute) endSample(now time.Time) {
 	}
 }
 
-// noteFailure leaves the leader if it is the endpoint that has failed, refused a call, sent the client home, or been overtaken
+// noteFailure leaves the leader if it is the endpoint that has failed, refused a call, shed the connection, or been overtaken
 // by another node.
 func (r *leaderRoute) noteFailure(endpoint string) {
 	r.mu.Lock()
@@ -186,7 +188,7 @@ func (c *Client) findLeader(current string) (address string, ok bool) {
 	case leader.APIAddr == current:
 		return current, true
 	}
-	confirmed, answering, ok := c.askForLeader(withVisit(c.ctx, leader.APIAddr), leader.APIAddr)
+	confirmed, answering, ok := c.askForLeader(withSecondary(c.ctx, leader.APIAddr), leader.APIAddr)
 	if !ok || answering != leader.ServerID || confirmed.ServerID != leader.ServerID {
 		return "", false
 	}
@@ -194,13 +196,13 @@ func (c *Client) findLeader(current string) (address string, ok bool) {
 }
 
 // askForLeader returns the leader that the node at an endpoint names, and that node's own id. It reports false unless the node
-// answers, knows a leader, has no disk problem, and does not send the client home.
+// answers, knows a leader, has no disk problem, and does not shed the connection.
 func (c *Client) askForLeader(ctx context.Context, endpoint string) (leader api.Member, answering api.ID, ok bool) {
 	var cluster api.Cluster
 	cl := call{http.MethodGet, pathCluster, nil, &cluster, func(uint64) error { return nil }}
 	answer := c.fetchAnswer(ctx, endpoint, cl)
 	err := answer.decodeAndCheck(ctx, cl)
-	if err != nil || answer.endsVisit || !hasLeader(&cluster) || cluster.Node.Disk != "" {
+	if err != nil || answer.isShed || !hasLeader(&cluster) || cluster.Node.Disk != "" {
 		return api.Member{}, api.ID{}, false
 	}
 	i := slices.IndexFunc(cluster.Members, func(m api.Member) bool { return m.Leader })

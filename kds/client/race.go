@@ -133,7 +133,7 @@ func (c *Client) probeEndpoint(ctx context.Context, endpoint string) rawAnswer {
 // answer ends the call, done is true, and err is the result of the call.
 func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPicker, a rawAnswer, onFailure func(error)) (done bool, err error) {
 	overtaken := picker.noteAnswered(a.endpoint)
-	if a.endsVisit {
+	if a.isShed {
 		c.leader.noteFailure(a.endpoint)
 	}
 	err = a.decodeAndCheck(ctx, cl)

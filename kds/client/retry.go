@@ -133,7 +133,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error
 		return errAnyMember
 	}
 	c.renewPoolIfOld()
-	return c.routeCall(cl, func(first string) error { return c.raceWithBackoff(withVisit(ctx, first), cl, first, onFailure) })
+	return c.routeCall(cl, func(first string) error { return c.raceWithBackoff(withSecondary(ctx, first), cl, first, onFailure) })
 }
 
 // contextError is the error of a call whose context has ended. It includes the errors of the attempts.
@@ -156,7 +156,7 @@ type rawAnswer struct {
 	status   int
 	body     []byte // may contain a key, so clear it after use
 
-	endsVisit bool // the node is crowded, and closes the connection; see withVisit
+	isShed bool // the node closes this secondary connection to free capacity; see withSecondary
 }
 
 // fetchAnswer sends the call to one endpoint. It does not touch cl.reply, so several fetches of one call can run at once.
@@ -179,7 +179,7 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 		revision: c.noteRevision(endpoint, res),
 		status:   res.StatusCode,
 	}
-	a.endsVisit = res.Header.Get(exchange.VisitHeader) != ""
+	a.isShed = res.Header.Get(exchange.SecondaryHeader) != ""
 	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK { // the request was encoded for a newer node
 		return noAnswer(endpoint, fmt.Errorf("%s: an older node now has this address (API revision %d, was %d): retrying",
 			endpoint, a.revision, request.nodeRevision))
@@ -222,8 +222,8 @@ func (c *Client) sendRequest(ctx context.Context, endpoint, method, path string,
 	if request.body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if isVisit(ctx, endpoint) {
-		req.Header.Set(exchange.VisitHeader, "1")
+	if isSecondary(ctx, endpoint) {
+		req.Header.Set(exchange.SecondaryHeader, "1")
 	}
 	c.setRevisionHeaders(req.Header, request.neededRevision)
 	epoch := c.Epoch()

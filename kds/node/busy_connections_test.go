@@ -89,8 +89,8 @@ func (c openConn) Close() error {
 	return c.Conn.Close()
 }
 
-// A visitor comes to a leader with spare capacity, and gives its connection up when other clients need it.
-func TestCrowdedLeaderSendsVisitorsHome(t *testing.T) {
+// A leader accepts a secondary connection while it has spare capacity, and closes it when other clients need that.
+func TestLeaderShedsSecondaryConnections(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		const limit = 4
 		s := startLimitedNodes(t, limit)
@@ -109,11 +109,11 @@ func TestCrowdedLeaderSendsVisitorsHome(t *testing.T) {
 			atLeader.Add(1)
 			return openConn{conn, sync.OnceFunc(func() { atLeader.Add(-1) })}, nil
 		}
-		visitor := mustOpenClient(t, config)
+		busy := mustOpenClient(t, config)
 		getKeys := func(n int, want int64) {
 			t.Helper()
 			for range n {
-				s.mustGetKey(visitor)
+				s.mustGetKey(busy)
 				time.Sleep(250 * time.Millisecond)
 			}
 			if got := atLeader.Load(); got != want {

@@ -108,7 +108,7 @@ func (n *Node) serveAPI() error {
 	bounded, use := bounds.ListenCounted(n.listeners.api.startServing(), n.log)
 	newConnectionMetrics(n.registry, bounds, use)
 	l := ratls.NewListener(bounded, n.apiChannelConfig(m, service))
-	server := n.servers.rooms.guardServer(withClientAddress(httpapi.Server(exchange.DismissVisitors(handler), n.log)))
+	server := n.servers.rooms.guardServer(withClientAddress(httpapi.Server(exchange.ShedSecondaryConns(handler), n.log)))
 	n.servers.startServer("api", httpapi.InFrames(server, protocolFrames), l, n.servers.draining, n.servers.drained)
 	n.serveEGo(handler, service)
 	n.servers.running.Go(func() { n.answerClocks(n.life.ctx, service) })

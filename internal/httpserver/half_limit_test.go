@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestGuestIsCrowdedAboveHalfOfEachLimit(t *testing.T) {
+func TestIsAboveHalfLimit(t *testing.T) {
 	other := netip.MustParseAddr("192.0.2.1")
 	for name, c := range map[string]struct {
 		bounds    Bounds
@@ -37,8 +37,8 @@ func TestGuestIsCrowdedAboveHalfOfEachLimit(t *testing.T) {
 				guest.Exempt()
 			}
 			enter(c.source)
-			if got := guest.IsCrowded(); got != c.want {
-				t.Errorf("IsCrowded() = %t, want %t", got, c.want)
+			if got := guest.IsAboveHalfLimit(); got != c.want {
+				t.Errorf("IsAboveHalfLimit() = %t, want %t", got, c.want)
 			}
 		})
 	}
