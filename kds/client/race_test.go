@@ -242,3 +242,26 @@ func TestAStatementGoesToOneNode(t *testing.T) {
 		}
 	})
 }
+
+// The host answers just within the longer wait.
+func TestSlowHostLosesItsClientDespiteTheLongerWait(t *testing.T) {
+	inSite(t, func(s *site) {
+		slow, healthy := s.startNode("a:1"), s.startNode("b:1")
+		keys := s.newClient([]string{"a:1", "b:1"}, noMembers)
+		keys.endpoints.putFirst("a:1")
+		slow.setRequestHook(delayBy(connectDelay))
+		began := time.Now()
+		for healthy.service.countCalls() == 0 {
+			if kept := time.Since(began); kept > 2*hedgeHalfLife {
+				s.Fatalf("the slow node has kept its client for %v", kept)
+			}
+			if _, _, err := keys.Key(s.Context(), keyRequest); err != nil {
+				s.Fatalf("get a key: %v", err)
+			}
+			slow.setRequestHook(delayBy(saturatedHedgeDelay - time.Millisecond))
+		}
+		if got := keys.endpoints.orderForCall()[0]; got != "b:1" {
+			s.Errorf("the client prefers %s, want b:1", got)
+		}
+	})
+}
