@@ -145,10 +145,12 @@ func (d *demotions) demoteOne(ctx context.Context, stopping raftstore.ServerID) 
 	if remaining := len(voters) - 1; 2*len(silent) < remaining {
 		return d.demote(ctx, stopping, index, "it is stopping")
 	}
-	if err := d.confirmSilence(ctx, silent[0].ID, voters); err != nil {
-		return err
+	for _, m := range silent {
+		if d.confirmSilence(ctx, m.ID, voters) == nil {
+			return d.demote(ctx, m.ID, index, "it does not answer, and another node is stopping")
+		}
 	}
-	return d.demote(ctx, silent[0].ID, index, "it does not answer, and another node is stopping")
+	return errMayBeRunning
 }
 
 // confirmSilence returns nil if a majority of the voters cannot reach the silent one. The leader's own word is not enough:
@@ -177,9 +179,9 @@ func (d *demotions) confirmSilence(ctx context.Context, silent raftstore.ServerI
 	return errMayBeRunning
 }
 
-// witnessSilence returns nil if nothing accepts a connection at the member's address, or if a new boot waits there for
-// its admission. A failed handshake would not show a crash: anybody can keep a listener busy, and this node refuses a
-// running member whose TCB is outdated.
+// witnessSilence returns nil if nothing accepts a connection at the member's address, or if a new boot answers there.
+// A failed handshake would not show a crash: anybody can keep a listener busy, and this node refuses a running member
+// whose TCB is outdated.
 func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) error {
 	members := d.replica.members()
 	at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.ID == id })
@@ -195,6 +197,12 @@ func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) e
 	defer conn.Close()
 	if errors.Is(checkKeyProof(dialCtx, conn, id), errOtherJoiner) {
 		return nil
+	}
+	for _, m := range members { // a boot that is already admitted answers only on an attested channel
+		isSuccessor := m.ID != id && m.Address == members[at].Address
+		if isSuccessor && d.peers.probeServer(ctx, m.ID, m.Address) == nil {
+			return nil
+		}
 	}
 	return errMayBeRunning
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/raftstore"
 )
 
 // The last voter stops while a returning node has not received the log yet.
@@ -220,5 +222,55 @@ func TestWaitingSuccessorDoesNotKeepACrashedVote(t *testing.T) {
 		s.runNewNode(cfg)
 		s.stopAtOnce(nodes[2])
 		s.expectService(key, 1)
+	})
+}
+
+// A crashed node has restarted and is admitted, but needs longer to catch up than the stopping node waits.
+func TestLaggingSuccessorDoesNotKeepACrashedVote(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		key := l.mustGetKey(l.newAppClient(l.apiEndpoints()...))
+		nodes := l.leaderFirst()
+		crashed := nodes[1]
+		l.crash(crashed)
+		cfg := l.nodeConfig(crashed.slot, l.launchEnclave("machine-"+crashed.slot, nodeImage))
+		cfg.PeerListen = crashed.PeerAddr()
+		successor := l.runNewNode(cfg)
+		l.net.isolateNodes(successor) // only from Raft
+		waitUntil(t, "the successor is a nonvoter", func() bool { return nodes[2].replica.inConfiguration(successor.ServerID()) })
+		l.stopAtOnce(nodes[2])
+		if got := countVoters(nodes[0]); got != 1 {
+			t.Fatalf("the cluster has %d voters, of which one runs; want 1", got)
+		}
+
+		l.net.healPartition()
+		l.awaitReady(successor)
+		l.expectService(key, 2)
+	})
+}
+
+// Of five nodes, one is frozen and one has crashed when a third stops. Only the crashed one can lose its vote.
+func TestFrozenVoterDoesNotKeepACrashedVote(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c", "d", "e")
+		nodes := l.leaderFirst()
+		followers := nodes[1:]
+		position := func(n *runningNode) int {
+			return slices.IndexFunc(nodes[0].replica.members(), func(m raftstore.Member) bool { return m.ID == n.ServerID() })
+		}
+		slices.SortFunc(followers, func(a, b *runningNode) int { return position(a) - position(b) })
+		l.net.isolateNodes(followers[0]) // the leader tries this one first, and it still accepts connections
+		l.crash(followers[1])
+		time.Sleep(2 * demotionSilence)
+		l.stopAtOnce(followers[2])
+		if got := countVoters(nodes[0]); got != 3 {
+			t.Fatalf("the cluster has %d voters, of which two work; want 3", got)
+		}
+		l.mustGetKey(l.newAppClient(nodes[0].APIAddr()))
 	})
 }
