@@ -52,7 +52,7 @@ func TestMayStopWithDepartures(t *testing.T) {
 		{nodes: "v", slot: "a", maxDown: 9, want: "no:"},
 		{nodes: "vll", slot: "a", maxDown: 9, want: "it is the last voter"},
 		{nodes: "vjl", slot: "a", maxDown: 9, want: "it is the last voter"},
-		{nodes: "vll", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others"},
+		{nodes: "vll", slot: "b", maxDown: 1, want: "yes: b may be stopped, but only cleanly"},
 		{nodes: "vcc", slot: "b", maxDown: 9, want: "no:"}, // the leader has not noticed yet
 		{nodes: "vvvvl", slot: "b", maxDown: 1, want: "another node is unavailable; wait for an answer from e"},
 		{nodes: "vvlll", slot: "b", maxDown: 3, want: "another node is unavailable"},
@@ -74,6 +74,20 @@ func TestMayStopWithDepartures(t *testing.T) {
 	}
 }
 
+// The successor of b waits for its vote, because c has crashed. Until then, the quorum depends on b's previous boot.
+func TestMayStopCountsThePreviousBoot(t *testing.T) {
+	t.Parallel()
+	view := departuresView("vlc")
+	view.Voters = append(view.Voters, api.ID{99})
+	stop, err := MayStop(view, "b", 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if stop.May || stop.Reason != stopQuorum {
+		t.Errorf("MayStop = %+v, want a refusal because of the quorum", stop)
+	}
+}
+
 func TestStatusShowsStoppedNodes(t *testing.T) {
 	t.Parallel()
 	for nodes, want := range map[string][]string{
@@ -82,7 +96,7 @@ func TestStatusShowsStoppedNodes(t *testing.T) {
 		"vvvll": {"3 of 5 slots. NO ANSWER FROM d, e: the others survive the loss of 1"},
 	} {
 		view := departuresView(nodes)
-		view.countVoters()
+		view.summarizeHealth()
 		var status strings.Builder
 		view.Write(&status)
 		for _, text := range want {

@@ -182,6 +182,10 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	othersAreSettled := leaving == 0 && len(others.notReplicating) == 0 && len(others.behind) == 0
 	canLeave := c.LeaveOnStop && m.Voter && othersAreSettled && 2*others.healthy > len(c.Voters)-1
 	mayRelyOnLeaving := canLeave && maxUnavailable > 1
+	// A stopped node cannot be told from one that is joining. The latter may get its vote at any moment, and the quorum may
+	// depend on its previous boot until then.
+	votingMembers, _ := c.countVoters()
+	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && len(c.Voters) == votingMembers
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -194,9 +198,10 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 			connect.RecoveryPage)
 	case connect.LoneVoter(&c.Cluster) == slot:
 		return refuse(stopQuorum, "it is the last voter, so the cluster would need a restore%s", waitAdvice)
-	case c.LeaveOnStop && c.HasStopped(slot): // otherwise two stopped nodes would wait for each other
+	case isOutsideQuorum: // otherwise two stopped nodes would wait for each other
 		stop.May = true
 		stop.Reason = stopReady
+		stop.NeedsCleanStop = others.healthy < quorum
 		return stop, nil
 	case others.healthy < quorum && !mayRelyOnLeaving:
 		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)

@@ -53,6 +53,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 	status.findStuck(ctx, v)
 	status.NextEvaluations = mergeEvaluations(status.Health)
 	status.FirmwareRisk = firmwareRiskOf(status.Health)
+	status.summarizeHealth()
 
 	voters, working := status.countVoters()
 	quorumIsWorking := 2*working > voters
@@ -68,9 +69,22 @@ func Status(ctx context.Context, v *connect.View) *View {
 	return status
 }
 
-// countVoters sets Answering and Survives from the members' health. It returns the number of voters, and the number of
-// those that are working, as MemberHealth.Counts defines it.
+// countVoters returns the number of voters, and the number of those that are working, as MemberHealth.Counts defines it.
 func (c *View) countVoters() (voters, working int) {
+	for i, m := range c.Members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if c.Health[i].Counts() {
+			working++
+		}
+	}
+	return voters, working
+}
+
+// summarizeHealth sets Answering and Survives from the members' health.
+func (c *View) summarizeHealth() {
 	// Survives counts only voters with a good disk. Counts does not ensure that: while the cluster has no leader, a node with
 	// a bad disk is neither Alone nor Stuck.
 	workingWithGoodDisk := 0
@@ -79,20 +93,13 @@ func (c *View) countVoters() (voters, working int) {
 		if h.Answers {
 			c.Answering = append(c.Answering, m.Slot)
 		}
-		if !m.Voter {
-			continue
-		}
-		voters++
-		if h.Counts() {
-			working++
-			if h.Node.Disk == "" { // no disk problem is reported
-				workingWithGoodDisk++
-			}
+		if m.Voter && h.Counts() && h.Node.Disk == "" { // no disk problem is reported
+			workingWithGoodDisk++
 		}
 	}
+	voters, _ := c.countVoters()
 	quorum := voters/2 + 1
 	c.Survives = max(0, workingWithGoodDisk-quorum)
-	return voters, working
 }
 
 // HasStopped reports whether the member in a slot has joined in this epoch, and neither votes nor answers now. It has
@@ -381,7 +388,7 @@ func (c *View) Write(w io.Writer) {
 
 // writeVoters prints whether the cluster has a quorum, and how many more failures it tolerates.
 func (c *View) writeVoters(table cli.Rows) {
-	voters, working := 0, 0
+	voters, working := c.countVoters()
 	var failing []string // slots of the voters that are not working, and of the members that have stopped
 	missing := "ANSWER"  // the word after "NO" in the messages below; "VOTE" if a failing voter does answer
 	for i, m := range c.Members {
@@ -391,10 +398,7 @@ func (c *View) writeVoters(table cli.Rows) {
 		if !m.Voter {
 			continue
 		}
-		voters++
-		if c.Health[i].Counts() {
-			working++
-		} else {
+		if !c.Health[i].Counts() {
 			failing = append(failing, m.Slot)
 		}
 		if c.Health[i].Alone || c.Health[i].Stuck {

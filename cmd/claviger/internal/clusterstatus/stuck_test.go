@@ -55,7 +55,7 @@ func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 	}
 	v.Health[1].Node.Disk, v.Health[2].Node.Disk = api.DiskFailed, api.DiskFailed
-	v.countVoters()
+	v.summarizeHealth()
 	if v.Survives != 0 {
 		t.Errorf("Survives = %d, want 0", v.Survives)
 	}
