@@ -10,6 +10,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/sealing/pinned"
 )
 
 // Keys gives one program the keys of its policy. Get it from [Open], and share it: it is safe for concurrent use.
@@ -28,11 +29,11 @@ type Keys sealing.Keys
 // Open waits for the cluster until ctx ends. It logs that, and each later change of state, with [slog.Default].
 // The context does not limit the life of the Keys.
 func Open(ctx context.Context, pin embed.FS, name string) (*Keys, error) {
-	content, err := sealing.ReadPin(pin)
+	content, err := pinned.ReadPin(pin)
 	if err != nil {
 		return nil, err
 	}
-	keys, err := sealing.Open(ctx, sealing.Config{Pin: content, Name: name, Getenv: os.Getenv, Log: slog.Default()})
+	keys, err := pinned.Open(ctx, pinned.Config{Pin: content, Name: name, Getenv: os.Getenv, Log: slog.Default()})
 	return (*Keys)(keys), err
 }
 
@@ -130,6 +131,19 @@ func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, er
 // input that the host may have written.
 func (k *Keys) Identity(ctx context.Context, name string, version uint64) (age.Identity, error) {
 	return (*sealing.Keys)(k).Identity(ctx, name, version)
+}
+
+// Token returns an attestation token: a JWT in which the cluster confirms that this program satisfies its policy now. A relying party
+// verifies it with an ordinary JWT library, as docs/how-to/relying-parties.md shows. It is valid for up to ten minutes.
+//
+// The audience names the relying party, in 1 to 255 visible ASCII characters. Write it into the source code: a caller who could
+// choose it would obtain tokens for other parties. The challenge is that party's random text, of 16 to 64 such characters.
+// The data may be nil. Pass a public key that the program has generated, so that the party can encrypt its reply to it, and never a key
+// that the program has received. The token verifies only for these three values.
+//
+// Each call makes a new quote, and calls are served one at a time.
+func (k *Keys) Token(ctx context.Context, audience, challenge string, data []byte) (string, error) {
+	return (*sealing.Keys)(k).Token(ctx, audience, challenge, data)
 }
 
 // Close disconnects from the cluster, and drops the cached keys. Calls that wait for the cluster, and all later calls, fail with

@@ -73,7 +73,8 @@
 //
 // # Which package for which job
 //
-//   - Seal blobs and files, get a key for another library, or receive files that were encrypted with age: this package.
+//   - Seal blobs and files, get a key for another library or an attestation token, or receive files that were encrypted with age: this package.
+//   - Do the same from another language: 'claviger agent -- PROGRAM'.
 //   - Write a service with rollback-protected storage and end-to-end encrypted requests: [github.com/claviger/claviger/enclave/app].
 //   - Test either kind of program against moves, upgrades and outages: [github.com/claviger/claviger/enclave/app/apptest].
 //   - Call such a service: [github.com/claviger/claviger/enclave/webhost/client].

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/policy"
@@ -95,7 +96,7 @@ var ErrConfig = errors.New("app: invalid configuration")
 
 // checkAndParse validates the configuration, and makes Policy canonical. It returns the parsed cluster file.
 func (c *Config) checkAndParse() (*clusterfile.File, error) {
-	if !startup.ValidName(c.Name) {
+	if !holder.ValidName(c.Name) {
 		return nil, fmt.Errorf("%w: Name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, c.Name)
 	}
 	if len(c.Cluster) == 0 {

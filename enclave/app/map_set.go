@@ -10,9 +10,9 @@ import (
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/startup"
 )
 
 // mapSet holds the persistent maps of an app, in files or in a database. It opens each map once, and keeps it open until the app ends.
@@ -125,7 +125,7 @@ func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, er
 
 // getStore returns the store of a map name, and adds it to the set if necessary. It does not open the map.
 func (ms *mapSet) getStore(name string) (*store, error) {
-	if (name != "" && !startup.ValidName(name)) || strings.HasSuffix(name, ms.app.storeNames.fallbackSuffix()) {
+	if (name != "" && !holder.ValidName(name)) || strings.HasSuffix(name, ms.app.storeNames.fallbackSuffix()) {
 		return nil, fmt.Errorf("%w: a map name must have 1 to 64 characters from a-z, 0-9, - and _, not %.80q", ErrConfig, name)
 	}
 	ms.mu.Lock()

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
 )
 
 // The store of a map is called APP-MAP. Names of apps may contain a dash, too. So the map "orders" of "shop" and the app "shop-orders" would
@@ -66,7 +66,7 @@ func (n *storeNames) mapOfStore(storeName string) (mapName string, ok bool) {
 	mapName, ok = strings.CutPrefix(storeName, n.app.cfg.Name+"-")
 	mapName, isFallback := strings.CutSuffix(mapName, n.fallbackSuffix())
 	isOwnMapFallback := isFallback && mapName == ownMapName
-	return mapName, ok && (startup.ValidName(mapName) || isOwnMapFallback)
+	return mapName, ok && (holder.ValidName(mapName) || isOwnMapFallback)
 }
 
 // registerOfMap returns the name of a map's register, which is also the name of its key.
@@ -94,7 +94,7 @@ func (n *storeNames) findStoreName(ctx context.Context, mapName string) (string,
 		return plain, err
 	}
 	// A note counts only if it names another app that could have a store with this name.
-	namesOtherApp := startup.ValidName(owner) && owner != n.app.cfg.Name
+	namesOtherApp := holder.ValidName(owner) && owner != n.app.cfg.Name
 	couldOwnStore := plain == owner || strings.HasPrefix(plain, owner+"-")
 	if !namesOtherApp || !couldOwnStore {
 		return plain, nil
@@ -148,7 +148,7 @@ func (n *storeNames) takenByOtherApp(ctx context.Context, storeName string) bool
 // against the register, so it also works while registers are unconfirmed.
 func (n *storeNames) hasOtherAppsNote(ctx context.Context, storeName string) bool {
 	_, owner, err := n.findStore(ctx, storeName)
-	return err == nil && startup.ValidName(owner) && owner != n.app.cfg.Name
+	return err == nil && holder.ValidName(owner) && owner != n.app.cfg.Name
 }
 
 // findStore looks for a store in files, and then in the database. The owner is empty if there is no note.

@@ -1,3 +1,5 @@
+import base64
+import hashlib
 from typing import Any
 
 import jwt
@@ -25,3 +27,10 @@ def verify(token: str, *, jwks: dict[str, Any], issuer: str, constraint: str, no
     if claims["report_data"] != report_data.hex():
         raise jwt.InvalidTokenError("the quote does not have our report data")
     return claims
+
+
+def verify_token(token: str, *, jwks: dict[str, Any], issuer: str, constraint: str, audience: str, challenge: str, data: bytes = b"") -> dict[str, Any]:
+    """Verifies a token of the agent or of Keys.Token."""
+    nonce = base64.urlsafe_b64encode(challenge.encode()).decode()
+    report_data = hashlib.sha512(f"claviger/token/v1:{audience}\n{challenge}\n".encode() + data).digest()
+    return verify(token, jwks=jwks, issuer=issuer, constraint=constraint, nonce=nonce, report_data=report_data)

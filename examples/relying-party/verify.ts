@@ -46,3 +46,17 @@ export async function verify(token: string, expected: Expected): Promise<Claims>
 	}
 	return claims;
 }
+
+export interface ExpectedToken extends Omit<Expected, 'nonce' | 'reportData'> {
+	audience: string;
+	challenge: string;
+	data?: Uint8Array;
+}
+
+/** Verifies a token of the agent or of Keys.Token. */
+export async function verifyToken(token: string, expected: ExpectedToken): Promise<Claims> {
+	const nonce = btoa(expected.challenge).replaceAll('+', '-').replaceAll('/', '_');
+	const text = new TextEncoder().encode(`claviger/token/v1:${expected.audience}\n${expected.challenge}\n`);
+	const reportData = await crypto.subtle.digest('SHA-512', new Uint8Array([...text, ...(expected.data ?? [])]));
+	return verify(token, { ...expected, nonce, reportData: new Uint8Array(reportData) });
+}

@@ -2,12 +2,14 @@ package benchmarks
 
 import (
 	"bufio"
+	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -37,26 +39,91 @@ func BenchmarkAgentBesideVault(b *testing.B) {
 					{"transit", "PUT /v1/transit/encrypt/cards", `{"plaintext":"` + value + `"}`},
 				} {
 					agent, vault := ours.measureRate(b, clients, r.request, r.body), theirs.measureRate(b, clients, r.request, r.body)
-					ratios[r.name] = append(ratios[r.name], agent/vault)
+					unit := r.name + "-of-vault"
+					ratios[unit] = append(ratios[unit], agent/vault)
 					b.Logf("%3d clients, %-7s agent %6.0f/s, Vault %6.0f/s", clients, r.name, agent, vault)
 				}
 			}
-			for name, all := range ratios {
-				slices.Sort(all)
-				b.ReportMetric(all[len(all)/2], name+"-of-vault")
-			}
-			b.ReportMetric(0, "ns/op")
+			reportMedians(b, ratios)
 		})
 	}
+}
+
+// BenchmarkSealBesideTransit compares sealing and unsealing 1 KiB through the agent with the transit engine of the same Vault.
+//
+//	go test ./integration/benchmarks -run - -bench SealBesideTransit -benchtime 3x -v
+func BenchmarkSealBesideTransit(b *testing.B) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		b.Skip("SKIPPED: there is no vault in the PATH")
+	}
+	const seal, encrypt = "POST /v1/claviger/seal/orders", "PUT /v1/transit/encrypt/cards"
+	ours, theirs := startAgentWith(b, "unused"), startDevVaultWith(b, "unused")
+	plaintext := strings.Repeat("0123", 256)
+	forTransit := `{"plaintext":"` + base64.StdEncoding.EncodeToString([]byte(plaintext)) + `"}`
+	ciphertext := regexp.MustCompile(`"ciphertext":"[^"]+"`).FindString(theirs.call(b, encrypt, forTransit))
+	operations := []struct{ name, request, body, vaultRequest, vaultBody string }{
+		{"seal", seal, plaintext, encrypt, forTransit},
+		{"unseal", "POST /v1/claviger/unseal/orders", ours.call(b, seal, plaintext), "PUT /v1/transit/decrypt/cards", "{" + ciphertext + "}"},
+	}
+	for _, clients := range []int{1, 16} {
+		b.Run(fmt.Sprint(clients), func(b *testing.B) {
+			rounds := map[string][]float64{}
+			for b.Loop() {
+				for _, o := range operations {
+					agent := ours.measureRate(b, clients, o.request, o.body)
+					vault := theirs.measureRate(b, clients, o.vaultRequest, o.vaultBody)
+					for unit, value := range map[string]float64{o.name + "/s": agent, "vault-" + o.name + "/s": vault, o.name + "-of-vault": agent / vault} {
+						rounds[unit] = append(rounds[unit], value)
+					}
+				}
+			}
+			reportMedians(b, rounds)
+		})
+	}
+}
+
+func reportMedians(b *testing.B, roundsByUnit map[string][]float64) {
+	for unit, all := range roundsByUnit {
+		slices.Sort(all)
+		b.ReportMetric(all[len(all)/2], unit)
+	}
+	b.ReportMetric(0, "ns/op")
 }
 
 // vaultAPI has the address and token of a server that offers Vault's API, which is either Vault or the agent.
 type vaultAPI struct{ address, token string }
 
+// formatRequest includes the header that the routes for sealing demand. The others ignore it.
+func (v vaultAPI) formatRequest(request, body string) []byte {
+	const format = "%s HTTP/1.1\r\nHost: %s\r\nX-Vault-Token: %s\r\nAdditional-Data: -\r\nContent-Length: %d\r\n\r\n%s"
+	return fmt.Appendf(nil, format, request, v.address, v.token, len(body), body)
+}
+
+// call returns the body of one response.
+func (v vaultAPI) call(b *testing.B, request, body string) string {
+	conn, err := net.Dial("tcp", v.address)
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := conn.Write(v.formatRequest(request, body)); err != nil {
+		b.Fatal(err)
+	}
+	reply, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	result, err := io.ReadAll(reply.Body)
+	if err != nil || reply.StatusCode != http.StatusOK {
+		b.Fatalf("%s: %s, %s, %v", request, reply.Status, result, err)
+	}
+	return string(result)
+}
+
 // measureRate returns the requests per second. The clients share the cores with the server, so they write a prepared request directly to
 // their connections.
 func (v vaultAPI) measureRate(b *testing.B, clients int, request, body string) float64 {
-	raw := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: %s\r\nX-Vault-Token: %s\r\nContent-Length: %d\r\n\r\n%s", request, v.address, v.token, len(body), body)
+	raw := v.formatRequest(request, body)
 	var calls []func() error
 	for range clients {
 		conn, err := net.Dial("tcp", v.address)
@@ -120,7 +187,7 @@ claviger policy new acme/shop --approver alice.pub --from-quote shop.bin >policy
 claviger policy propose policy.yaml --key alice
 printf `+value+` | claviger secret put acme/shop/db --key alice`)
 	address := fmt.Sprint("127.0.0.1:", port+2)
-	run(true, `exec claviger agent --machine m1 --image shop --policy "$(claviger policy show acme/shop --constraint)" --vault-token-file token --vault `+address)
+	run(true, `exec claviger agent --machine m1 --image shop --policy "$(claviger policy show acme/shop --constraint)" --token-file token --listen `+address)
 	return vaultAPI{address, run(false, "cat token")}
 }
 

@@ -20,6 +20,7 @@ const (
 	composeMachine = "notes"
 	webIsReady     = "Listening on ports 8080 and 8443"
 	hookDeclined   = "pre-receive hook declined"
+	callAgent      = "crun exec web python3 /app/seal.py "
 	redisOnBridge  = "172.17.0.2:6379" // the services get their addresses in alphabetical order
 )
 
@@ -63,9 +64,9 @@ func (c *composeSite) prepareFolder() {
 	buildCommand(c.t, "claviger-guest")
 	c.dir = filepath.Join(c.dir, "notes")
 	runOnHost(c.t, exec.Command("cp", "-R", checkout+"/examples/compose", c.dir))
-	runOnHost(c.t, exec.Command("cp", "testdata/containers/probe.py", c.dir+"/web"))
+	runOnHost(c.t, exec.Command("cp", "testdata/containers/probe.py", "testdata/containers/seal.py", c.dir+"/web"))
 	c.registry = c.serveRegistry()
-	c.runScript("sed -i 's,image: ,&" + c.registry + "/,' compose.yaml")
+	c.runScript("sed -i 's,image: ,&" + c.registry + "/,; s,^ *tls: /run/tls$,&\\n      agent: 8200,' compose.yaml")
 	c.runScript("ip route add 172.17.0.0/16 via " + c.addressOf(composeMachine))
 	c.prelude = c.buildPrelude() + "export DB_PASSWORD=" + c.password + "\n"
 	must(c.t, os.RemoveAll(c.packedImages()))
@@ -151,6 +152,10 @@ func (c *composeSite) rebootAndProbe() {
 	m.expectInShell("crun exec web cat /proc/1/status | grep NoNewPrivs", "NoNewPrivs: 1")
 	c.expectOpenPorts("8080", "8443")
 
+	// Only web has opted in to the agent.
+	m.expectInShell("echo two chairs | "+callAgent+"seal/notes >/srv/sealed; grep -c chairs /srv/sealed; "+callAgent+"unseal/notes </srv/sealed", "0 two chairs")
+	m.expectInShell("for host in 127.0.0.1 web; do crun exec cache redis-cli -h $host -p 8200 ping; done 2>&1 | grep -c 'Connection refused'", "2")
+
 	// Without the firewall, the same route leads to Redis.
 	m.expectInShell("nft flush ruleset", "")
 	if !c.canConnect(redisOnBridge) {
@@ -171,6 +176,7 @@ func (c *composeSite) canConnect(address string) bool {
 func (c *composeSite) expectOpenPorts(published ...string) {
 	guest := c.addressOf(composeMachine) + ":"
 	addresses := []string{redisOnBridge, "172.17.0.3:5432", "172.17.0.4:8080", "172.17.0.1:53", guest + "53", guest + "5432", guest + "6379", guest + "8080", guest + "8443"}
+	addresses = append(addresses, "172.17.0.4:8200", guest+"8200")
 	var open []string
 	for _, address := range addresses {
 		if c.canConnect(address) {
@@ -192,6 +198,7 @@ func (c *composeSite) updateAndRotate() *machine {
 	m := c.runGuestUp("update", update)
 	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
+	m.expectInShell("for route in unseal outdated; do "+callAgent+"$route/notes </srv/sealed; done", "two chairs true")
 	c.expectNote(3, "http://localhost:8080")
 	return m
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/integration/internal/browsertest"
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/shelltest"
+	"github.com/claviger/claviger/integration/internal/workloadtest"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -37,26 +38,36 @@ type resultCase struct {
 	Nonce      string          `json:"nonce"`
 	ReportData string          `json:"reportData"` // hex
 
+	// A case with an audience is for verify_token, which takes these instead of the nonce and the report data.
+	Audience  string `json:"audience"`
+	Challenge string `json:"challenge"`
+	Data      string `json:"data"`
+
 	want string // matches the error, or "accepted"
 }
 
 // A driver reads a JSON object of named cases, calls its example's verify for each, and prints the outcomes as JSON.
 const (
 	pythonDriver = `import json, sys, jwt
-from verify import verify
+from verify import verify, verify_token
 outcomes = {}
 for name, c in json.load(sys.stdin).items():
+    trusted = dict(jwks=c["jwks"], issuer=c["issuer"], constraint=c["constraint"])
     try:
-        claims = verify(c["token"], jwks=c["jwks"], issuer=c["issuer"], constraint=c["constraint"], nonce=c["nonce"], report_data=bytes.fromhex(c["reportData"]))
+        if c["audience"]:
+            claims = verify_token(c["token"], **trusted, audience=c["audience"], challenge=c["challenge"], data=c["data"].encode())
+        else:
+            claims = verify(c["token"], **trusted, nonce=c["nonce"], report_data=bytes.fromhex(c["reportData"]))
         outcomes[name] = "accepted " + claims["tee"]
     except jwt.PyJWTError as e:
         outcomes[name] = str(e)
 print(json.dumps(outcomes))`
 	nodeDriver = `import { readFileSync } from 'node:fs';
-import { verify } from './verify.mjs';
+import { verify, verifyToken } from './verify.mjs';
 const outcomes = {};
 for (const [name, c] of Object.entries(JSON.parse(readFileSync(0, 'utf8')))) {
-	outcomes[name] = await verify(c.token, { ...c, reportData: Buffer.from(c.reportData, 'hex') }).then((claims) => 'accepted ' + claims.tee, (e) => e.message);
+	const expected = { ...c, reportData: Buffer.from(c.reportData, 'hex'), data: Buffer.from(c.data) };
+	outcomes[name] = await (c.audience ? verifyToken : verify)(c.token, expected).then((claims) => 'accepted ' + claims.tee, (e) => e.message);
 }
 console.log(JSON.stringify(outcomes));`
 )
@@ -68,26 +79,25 @@ func TestRelyingPartyGuideShowsTheExample(t *testing.T) {
 	}
 }
 
-// The guides must hash a caller's challenge with a label before they use it as report data. An enclave that quotes the caller's value
+// The guide must hash a caller's challenge with a label before it uses it as report data. An enclave that quotes the caller's value
 // directly could attest that caller's connection to the cluster, and so give away its keys.
 func TestGuidesQuoteOnlyHashesWithALabel(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{relyingPartyGuide, "docs/how-to/verify-evidence.md"} {
-		page := repo.ReadFile(t, name)
-		uses := regexp.MustCompile(`--report-data "?\$(\w+)`).FindAllStringSubmatch(page, -1)
-		if len(uses) == 0 {
-			t.Errorf("%s does not check the report data", name)
-		}
-		for _, use := range uses {
-			labelledHash := regexp.MustCompile(`(?m)^\$ ` + use[1] + `=\$\(printf '[a-z][^'%]+%s' .* \| sha512sum`)
-			if !labelledHash.MatchString(page) {
-				t.Errorf("%s: $%s is not the hash of a label and a challenge", name, use[1])
-			}
+	pages := repo.ReadFile(t, relyingPartyGuide) + repo.ReadFile(t, "docs/how-to/verify-evidence.md")
+	uses := regexp.MustCompile(`--report-data "?\$(\w+)`).FindAllStringSubmatch(pages, -1)
+	if len(uses) == 0 {
+		t.Error("no guide checks the report data")
+	}
+	for _, use := range uses {
+		labelledHash := regexp.MustCompile(`(?m)^\$ ` + use[1] + `=\$\(printf '[a-z][^'%]+%s' .* \| sha512sum`)
+		if !labelledHash.MatchString(pages) {
+			t.Errorf("$%s is not the hash of a label and a challenge", use[1])
 		}
 	}
 }
 
-// The Python and TypeScript examples accept the attestation result from the guide. They refuse forged and expired results, and those that
+// The Python and TypeScript examples accept tokens of the agent and of the root package, and other attestation results.
+// They refuse forged and expired results, and those that
 // the cluster has signed for other builds or requests.
 func TestRelyingPartyExamples(t *testing.T) {
 	testtier.Long(t)
@@ -95,6 +105,7 @@ func TestRelyingPartyExamples(t *testing.T) {
 	r := readerWithDev(t)
 	r.followPage(relyingPartyGuide)
 	cases := resultCases(r)
+	maps.Copy(cases, tokenCases(r))
 	t.Run("PyJWT", func(t *testing.T) {
 		if err := exec.Command(debianPython, "-c", "import jwt, cryptography").Run(); err != nil {
 			t.Skip("SKIPPED: the JWT library of this example is not installed: python3-jwt and python3-cryptography")
@@ -115,18 +126,63 @@ func TestRelyingPartyExamples(t *testing.T) {
 	})
 }
 
-// resultCases creates the cases in the folder where r has followed the guide. Each refused case differs from an accepted one in a single
-// respect.
-func resultCases(r *pageReader) map[string]resultCase {
-	r.t.Helper()
-	printed := r.runCommand("claviger attest jwks --cluster claviger-dev/cluster.json --constraint $BUILD")
+// trustedValues returns a case with the values that 'attest jwks' prints for a constraint.
+func trustedValues(r *pageReader, constraint string) resultCase {
+	printed := r.runCommand("claviger attest jwks --cluster claviger-dev/cluster.json --constraint " + constraint)
 	expected := func(name string) string {
 		return regexp.MustCompile(`(?m)^expected ` + name + `: (.*)$`).FindStringSubmatch(printed)[1]
 	}
-	good := resultCase{
-		Token: strings.TrimSpace(string(r.readFile("result.jwt"))), JWKS: r.readFile("jwks.json"), Issuer: expected("issuer"), Constraint: expected("constraint"),
-		Nonce: r.runCommand(`printf %s "$NONCE"`), ReportData: r.runCommand(`printf %s "$HASH"`), want: "^accepted sgx$",
+	return resultCase{JWKS: r.readFile("jwks.json"), Issuer: expected("issuer"), Constraint: expected("constraint")}
+}
+
+// tokenCases has the guide's token, which is from the agent, and one of the root package that binds a public key.
+func tokenCases(r *pageReader) map[string]resultCase {
+	fromAgent := trustedValues(r, "$POLICY")
+	fromAgent.Token = string(r.readFile("token.jwt"))
+	fromAgent.Audience = "billing.example"
+	fromAgent.Challenge = r.runCommand(`printf %s "$CHALLENGE"`)
+
+	keys, err := workloadtest.OpenKeys(r.t.Context(), r.runCommand("claviger policy show dev/orders --pin 2>/dev/null"), "orders", map[string]string{
+		"CLAVIGER_SIM":      filepath.Join(r.dir, "claviger-dev", "world.json"),
+		"CLAVIGER_SIM_KIND": "tdx",
+	})
+	if err != nil {
+		r.t.Fatal(err)
 	}
+	defer keys.Close()
+	fromGo := fromAgent
+	fromGo.Challenge = "~~~???>>>0123456" // its base64 has padding, and both characters that depend on the alphabet
+	fromGo.Data = "a public\nkey"
+	fromGo.Token, err = keys.Token(r.t.Context(), fromGo.Audience, fromGo.Challenge, []byte(fromGo.Data))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+
+	cases := map[string]resultCase{}
+	for source, good := range map[string]resultCase{"the agent's token": fromAgent, "the Go token": fromGo} {
+		add := func(name, want string, change func(*resultCase)) {
+			c := good
+			c.want = want
+			change(&c)
+			cases[source+name] = c
+		}
+		add("", "^accepted tdx$", func(*resultCase) {})
+		add(" for another audience", "does not have our report data", func(c *resultCase) { c.Audience = "payroll.example" })
+		add(" for another challenge", "not for our nonce", func(c *resultCase) { c.Challenge += "0" })
+		add(" for other data", "does not have our report data", func(c *resultCase) { c.Data += "0" })
+	}
+	return cases
+}
+
+// resultCases has the results of an enclave that makes its own quotes. Each refused case differs from an accepted one in a single respect.
+func resultCases(r *pageReader) map[string]resultCase {
+	r.t.Helper()
+	r.typeCommand("BUILD=C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab", "")
+	r.typeCommand("NONCE=$(head -c 32 /dev/urandom | basenc --base64url)", "")
+	r.typeCommand("HASH=$(printf 'example.com/challenge/v1:%s' $NONCE | sha512sum | cut -c1-128)", "")
+	good := trustedValues(r, "$BUILD")
+	good.Nonce = r.runCommand(`printf %s "$NONCE"`)
+	good.ReportData = r.runCommand(`printf %s "$HASH"`)
 	// attested has the cluster sign a result, and checks its status. With "affirming", only the example's own checks can refuse it.
 	attested := func(flags, status, want string) resultCase {
 		r.runCommand(`rm -f other.jwt; claviger attest --sim claviger-dev/world.json --token-out other.jwt `+flags+" || true", "^status +"+status)
@@ -135,12 +191,13 @@ func resultCases(r *pageReader) map[string]resultCase {
 		return c
 	}
 	const ours = `--nonce "$NONCE" --report-data $HASH `
+	good = attested(ours+"--machine laptop --image orders --constraint $BUILD", "affirming", "^accepted sgx$")
 	r.runCommand("claviger sim quote --machine laptop --image orders --out copied.bin")
 	foreignBuild := regexp.MustCompile(`(?m)^MRENCLAVE +(\w+)`).FindStringSubmatch(r.runCommand("claviger attest --sim claviger-dev/world.json --machine attic --image foreign"))[1]
 	forged := signedAgain(r.t, good, nil, "(?i)signature verification failed")
 	forged.JWKS = good.JWKS
 	return map[string]resultCase{
-		"the guide's result":   good,
+		"a good result":        good,
 		"a foreign constraint": attested(ours+"--machine attic --image foreign --constraint C:"+foreignBuild, "affirming", "not for our constraint"),
 		"a copied quote":       attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD`, "affirming", "does not have our report data"),
 		"no constraint":        attested(ours+"--machine laptop --image orders", "none", "not for our constraint"),

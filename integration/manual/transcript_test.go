@@ -35,7 +35,7 @@ type pageReader struct {
 }
 
 var (
-	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js))`:\n\n)?" + markdowntest.BlockPattern)
+	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js)|[Aa]pp\\.(?:py|mjs|java))`:\n\n)?" + markdowntest.BlockPattern)
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|api|sim pcs)\b|notes/notes$`)
@@ -94,7 +94,8 @@ func (r *pageReader) typeCommand(command, shown string) {
 	}
 	p := r.startInBackground(command)
 	mustFail := showsError.MatchString(shown)
-	if startsServer.MatchString(command) && !mustFail {
+	runsProgram := strings.Contains(command, " -- ") // such an agent exits with its program
+	if startsServer.MatchString(command) && !runsProgram && !mustFail {
 		r.server = p
 		shown += "…\n" // a server goes on logging
 		harness.Eventually(r.t, func() error { return compareOutput(shown, p.Output(), r.values) })

@@ -38,11 +38,12 @@ import (
 const installedVariable = "CLAVIGER_TEST_TUTORIAL_COMMANDS"
 
 var tutorials = map[string]func(*pageReader){
-	"sealing":          followSealing,
-	"first-key":        followFirstKey,
-	"existing-service": followExistingService,
-	"first-app":        followFirstApp,
-	"first-function":   followFirstFunction,
+	"sealing":              followSealing,
+	"sealing-any-language": followSealingInAnyLanguage,
+	"first-key":            followFirstKey,
+	"existing-service":     followExistingService,
+	"first-app":            followFirstApp,
+	"first-function":       followFirstFunction,
 	"cluster": func(r *pageReader) {
 		runClusterTutorial(r.t, r.env, markdowntest.Script(repo.ReadFile(r.t, clusterTutorial)))
 	},

@@ -153,11 +153,14 @@ var importTable = map[string]rule{
 		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/client",
 	}},
 
-	".": {may: []string{"enclave/seal", "internal/sealing"}},
+	".": {may: []string{"enclave/seal", "internal/sealing", "internal/sealing/pinned"}},
 	"internal/sealing": {may: []string{
 		"attest/ratls", "enclave/seal", "enclave/secret", "internal/lifecycle/blobs", "internal/lifecycle/holder",
-		"internal/lifecycle/workloadkeys", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
-		"internal/startup", "kds/api", "kds/client", "kds/derive",
+		"internal/lifecycle/workloadkeys", "internal/platform", "internal/refusal", "kds/api", "kds/client", "kds/derive",
+	}},
+	"internal/sealing/pinned": {may: []string{
+		"internal/lifecycle/holder", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
+		"internal/sealing", "internal/startup", "kds/client",
 	}},
 	"internal/startup": {may: []string{
 		"attest/ratls", "internal/lifecycle/admission", "internal/lifecycle/holder", "internal/platform",
@@ -411,13 +414,15 @@ var importTable = map[string]rule{
 	"cmd/internal/clearshare": {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":       {may: []string{"enclave/secret", "kds/api"}},
 	"cmd/internal/agent": {may: []string{
-		"enclave/secret", "internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/client",
+		"enclave/secret", "internal/lifecycle/workloadkeys", "internal/refusal", "internal/sealing", "kds/api", "kds/client",
 	}},
+	"cmd/internal/agent/agentenv": {},
+	"cmd/internal/agent/sealapi":  {may: []string{"cmd/internal/agent", "enclave/seal", "internal/sealing"}},
 	"cmd/internal/agent/vault": {may: []string{
-		"cmd/internal/agent", "enclave/secret", "kds/api", "kds/govern",
+		"cmd/internal/agent", "cmd/internal/agent/sealapi", "enclave/secret", "kds/api", "kds/govern",
 	}},
 	"cmd/internal/guest": {may: []string{
-		"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal",
+		"*", "cmd/internal/agent", "cmd/internal/agent/agentenv", "cmd/internal/agent/files", "cmd/internal/agent/renewal",
 		"cmd/internal/agent/spiffe", "cmd/internal/agent/svid", "cmd/internal/agent/vault", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/userinput",
 		"cmd/internal/container", "cmd/internal/container/launcher", "cmd/internal/container/logserver",
@@ -528,7 +533,7 @@ var importTable = map[string]rule{
 	"cmd/internal/container":               {may: []string{"kds/api"}},
 	"cmd/internal/container/logapi":        {may: []string{"cmd/internal/manageapi"}},
 	"cmd/internal/container/logserver":     {may: []string{"cmd/internal/container", "cmd/internal/container/logapi", "kds/govern"}},
-	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/container"}},
+	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/agent/agentenv", "cmd/internal/container"}},
 	"deploy":                               {},
 	"deploy/inventory":                     {},
 	"cmd/claviger/internal/dev": groupRule(

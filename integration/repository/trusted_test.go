@@ -50,6 +50,7 @@ var (
 			"cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock",
 			"cmd/internal/container", "cmd/internal/container/launcher",
 			"cmd/internal/container/logapi", "cmd/internal/container/logserver", "cmd/internal/manageapi",
+			"internal/lifecycle/blobs", "internal/sealing",
 		}, trustedByHolders...),
 	}
 )

@@ -9,9 +9,9 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/refusal"
-	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -33,7 +33,7 @@ var (
 	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, workloadkeys.ErrWaiting, errNotFound}
 	repairErrors  = []error{workloadkeys.ErrUnconfirmed, workloadkeys.ErrConflict, workloadkeys.ErrAmbiguous}
 	outageErrors  = []error{
-		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated, workloadkeys.ErrNoHolds,
+		holder.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated, workloadkeys.ErrNoHolds,
 		ratls.ErrAttest, ratls.ErrEpoch, ratls.ErrClusterID, ratls.ErrALPN, ratls.ErrLeaf, ratls.ErrSameKey,
 		ratls.ErrNoEvidence, ratls.ErrEvidence, ratls.ErrUnbound, ratls.ErrFrame, ratls.ErrFrameSize,
 		&api.Problem{Code: api.CodeEnded}, &api.Problem{Code: api.CodeInternal}, &api.Problem{Code: api.CodeQuota},
@@ -45,15 +45,15 @@ const fullPolicyAdvice = "Each name of Key and Identity is recorded for good, so
 
 // explainError makes an error of the lower layers match one of this package's errors. It returns nil and all other errors unchanged,
 // such as those of a blob, of a cancelled context, or of the caller's own reader.
-func (k *Keys) explainError(ctx context.Context, err error) error {
+func (c *Connection) explainError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case matchesAny(err, seal.ErrClosed, client.ErrClosed):
 		return ErrClosed
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && matchesAny(err, ctx.Err(), context.Cause(ctx)):
-		return fmt.Errorf("%w at %s (if its nodes have moved, set CLAVIGER_ENDPOINTS): %w",
-			ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
+		return fmt.Errorf("%w at %s (if its nodes have moved, %s): %w",
+			ErrUnavailable, strings.Join(c.Place.Cluster.Endpoints, ", "), c.NewAddresses, err)
 	case refusal.KindOf(err).IsVerdict():
 		return withKind(ErrDenied, err)
 	case errors.Is(err, workloadkeys.ErrNoRoom):
@@ -68,16 +68,12 @@ func (k *Keys) explainError(ctx context.Context, err error) error {
 	return err
 }
 
-// explainOpenError is like explainError for the requests of Open, which name no key version.
-func (k *Keys) explainOpenError(ctx context.Context, err error) error {
+// ExplainOpenError is like explainError for the requests of Open, which name no key version.
+func (c *Connection) ExplainOpenError(ctx context.Context, err error) error {
 	if matchesAny(err, ErrConfig, errNotFound) {
-		return withKind(ErrConfig, k.addAdmissionHint(ctx, err))
+		return withKind(ErrConfig, c.AddHint(ctx, err))
 	}
-	return k.explainError(ctx, k.addAdmissionHint(ctx, err))
-}
-
-func (k *Keys) addAdmissionHint(ctx context.Context, err error) error {
-	return startup.AddAdmissionHint(ctx, k.place, k.policyKeys.Constraint(), err)
+	return c.explainError(ctx, c.AddHint(ctx, err))
 }
 
 // withKind returns an error that matches both kind and err.

@@ -7,14 +7,13 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // A program that gives up at ErrDenied must not do so because of expired collateral or a failing quote service.
 func TestTemporaryFailuresSayToTryAgain(t *testing.T) {
 	t.Parallel()
-	k := &Keys{place: &platform.Place{}, policyKeys: workloadkeys.New(nil, "POLICY:5e")}
+	conn := new(Connection)
 	for _, c := range []struct{ cause, want error }{
 		{api.NewProblem(api.CodeEvidenceRefused, "the collateral has expired"), ErrUnavailable},
 		{ratls.ErrAttest, ErrUnavailable},
@@ -22,7 +21,7 @@ func TestTemporaryFailuresSayToTryAgain(t *testing.T) {
 		{ratls.ErrALPN, ErrUnavailable},
 		{workloadkeys.ErrConflict, ErrUnconfirmed},
 	} {
-		err := k.explainError(t.Context(), c.cause)
+		err := conn.explainError(t.Context(), c.cause)
 		if !errors.Is(err, c.want) || !errors.Is(err, c.cause) || errors.Is(err, ErrDenied) {
 			t.Errorf("%q became %q, want %q", c.cause, err, c.want)
 		}
@@ -31,7 +30,7 @@ func TestTemporaryFailuresSayToTryAgain(t *testing.T) {
 
 func TestRefusalsOfAKeyNameMatchAnExportedError(t *testing.T) {
 	t.Parallel()
-	k := &Keys{}
+	conn := new(Connection)
 	for _, c := range []struct{ cause, want error }{
 		{workloadkeys.ErrNoRoom, ErrConfig},
 		{workloadkeys.ErrNoHolds, ErrUnavailable},
@@ -39,7 +38,7 @@ func TestRefusalsOfAKeyNameMatchAnExportedError(t *testing.T) {
 		{&workloadkeys.OtherRootError{Held: api.Version{Generation: 2, Counter: 1}}, ErrKeyVersion},
 		{workloadkeys.Candidates{}, ErrUnconfirmed},
 	} {
-		err := k.explainError(t.Context(), fmt.Errorf("key db: %w", c.cause))
+		err := conn.explainError(t.Context(), fmt.Errorf("key db: %w", c.cause))
 		if !errors.Is(err, c.want) {
 			t.Errorf("%q became %q, want a match with %q", c.cause, err, c.want)
 		}

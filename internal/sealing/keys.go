@@ -5,15 +5,45 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"filippo.io/age"
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )
+
+// Keys is the underlying type of claviger.Keys, so an exported field would become public.
+type Keys struct {
+	name       string
+	conn       *Connection
+	policyKeys *workloadkeys.Keys
+	ring       *blobs.Ring
+	closed     atomic.Bool
+	ownsConn   bool // Close also closes the place and the client
+}
+
+// Connect is a program's first request. See blobs.Ring.Connect.
+func (k *Keys) Connect(ctx context.Context) error { return k.ring.Connect(ctx) }
+
+// Prefetch follows Connect. See blobs.Ring.Prefetch.
+func (k *Keys) Prefetch(ctx context.Context) { k.ring.Prefetch(ctx) }
+
+// Close implements claviger.Keys.Close.
+func (k *Keys) Close() error {
+	if k.closed.Swap(true) {
+		return nil
+	}
+	k.ring.Close()
+	if !k.ownsConn {
+		return nil
+	}
+	return k.conn.close()
+}
 
 // maxKeyName leaves space for the longest program name within api.MaxName.
 const maxKeyName = 128
@@ -25,7 +55,7 @@ func (k *Keys) rawKeyName(name string) string { return k.name + "/key/" + name }
 // Seal implements claviger.Keys.Seal.
 func (k *Keys) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
 	blob, err := k.ring.Sealer().Seal(ctx, plaintext, additionalData)
-	return blob, k.explainError(ctx, err)
+	return blob, k.conn.explainError(ctx, err)
 }
 
 // Unseal implements claviger.Keys.Unseal.
@@ -34,13 +64,13 @@ func (k *Keys) Unseal(ctx context.Context, blob, additionalData []byte) ([]byte,
 		return nil, ErrClosed
 	}
 	plaintext, err := k.ring.Sealer().Unseal(ctx, blob, additionalData)
-	return plaintext, k.explainError(ctx, err)
+	return plaintext, k.conn.explainError(ctx, err)
 }
 
 // Writer implements claviger.Keys.Writer.
 func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte) (io.WriteCloser, error) {
 	w, err := k.ring.Sealer().Writer(ctx, dst, additionalData)
-	return w, k.explainError(ctx, err)
+	return w, k.conn.explainError(ctx, err)
 }
 
 // Reader implements claviger.Keys.Reader.
@@ -49,7 +79,7 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 		return nil, ErrClosed
 	}
 	r, err := k.ring.Sealer().Reader(ctx, src, additionalData)
-	return r, k.explainError(ctx, err)
+	return r, k.conn.explainError(ctx, err)
 }
 
 // Outdated implements claviger.Keys.Outdated.
@@ -66,7 +96,7 @@ func (k *Keys) Outdated(ctx context.Context, blob []byte) (bool, error) {
 	}
 	newest, err := k.ring.NewestVersion(ctx)
 	if err != nil {
-		return false, k.explainError(ctx, err)
+		return false, k.conn.explainError(ctx, err)
 	}
 	return h.Version.Counter < newest, nil
 }
@@ -77,10 +107,18 @@ func (k *Keys) Ready() error {
 	if err == nil {
 		return nil
 	}
-	if explained := k.explainError(context.Background(), err); matchesAny(explained, ErrClosed, ErrDenied, ErrUnconfirmed) {
+	if explained := k.conn.explainError(context.Background(), err); matchesAny(explained, ErrClosed, ErrDenied, ErrUnconfirmed) {
 		return explained
 	}
 	return withKind(ErrUnavailable, err)
+}
+
+// AwaitReady is like Ready for keys of Connection.Keys, which may not have asked the cluster yet. The first call does what Open does.
+func (k *Keys) AwaitReady(ctx context.Context) error {
+	if err := k.ring.AwaitFirstAnswer(ctx); err != nil {
+		return k.conn.explainError(ctx, err)
+	}
+	return k.Ready()
 }
 
 // Key implements claviger.Keys.Key.
@@ -124,7 +162,7 @@ func (k *Keys) numberedKey(ctx context.Context, name, purpose string, version ui
 	key, err := k.fetchNumberedKey(ctx, k.rawKeyName(name), purpose, version)
 	if err != nil {
 		err = fmt.Errorf("version %d of the key %s: %w", version, name, k.ring.CheckRefusal(ctx, err))
-		return secret.Key{}, k.explainError(ctx, err)
+		return secret.Key{}, k.conn.explainError(ctx, err)
 	}
 	return key, nil
 }

@@ -40,18 +40,3 @@ func (p *Program) OverrideEndpoints(file *clusterfile.File) error {
 	}
 	return nil
 }
-
-// maxNameLength is the maximum length of the name of a program or a map.
-const maxNameLength = 64
-
-// ValidName reports whether s can be the name of a program or a map.
-func ValidName(s string) bool {
-	for _, c := range []byte(s) {
-		isLetter := 'a' <= c && c <= 'z'
-		isDigit := '0' <= c && c <= '9'
-		if !isLetter && !isDigit && c != '-' && c != '_' {
-			return false
-		}
-	}
-	return len(s) > 0 && len(s) <= maxNameLength
-}

@@ -72,9 +72,6 @@ func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOn
 	}
 }
 
-// ErrNoResponse means that CLAVIGER_WAIT has passed without an answer from the cluster.
-var ErrNoResponse = errors.New("no cluster node responded")
-
 // AwaitCluster repeats a first request until the cluster answers it. It fails at once if waiting would not help, as when the nodes
 // belong to another cluster.
 func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, request func(context.Context) error) error {
@@ -90,7 +87,7 @@ func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, requ
 	case err == nil || ctx.Err() != nil || errors.Is(err, p.ErrConfig):
 		return err
 	case timedOut:
-		return fmt.Errorf("%w at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", ErrNoResponse, endpoints, err)
+		return fmt.Errorf("%w at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", holder.ErrNoResponse, endpoints, err)
 	}
 	return p.explainLastingError(err, endpoints, file.ClusterID)
 }

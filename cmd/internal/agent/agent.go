@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -20,9 +21,9 @@ const (
 	// callTimeout limits a call to the cluster that the agent will repeat by itself.
 	callTimeout = 5 * time.Second
 
-	// maxOutageWait is how long a program waits for a cluster that does not respond. Clouds pause a VM for up to 20 seconds,
+	// MaxOutageWait is how long a program waits for a cluster that does not respond. Clouds pause a VM for up to 20 seconds,
 	// and distant nodes then need up to 7 more to elect a leader and respond. Many HTTP clients time out after 30.
-	maxOutageWait = 29 * time.Second
+	MaxOutageWait = 29 * time.Second
 
 	// DefaultOffline is the default of the flag for Config.Offline.
 	DefaultOffline = 15 * time.Minute
@@ -61,6 +62,8 @@ type Config struct {
 	Log     *slog.Logger
 	// Audit records the requests of all endpoints. It may be nil.
 	Audit *AuditFile
+	// Sealing provides the calls of the module's root package. They do not use the agent's cache. It is nil without a policy.
+	Sealing *sealing.Connection
 }
 
 // Agent fetches and caches keys and secrets for the endpoints of one guest. It is safe for concurrent use.

@@ -87,6 +87,9 @@ func WithTrace(ctx context.Context) (context.Context, *Trace) {
 	return context.WithValue(ctx, traceKey{}, t), t
 }
 
+// IsTraced reports whether the request of this context gets a line in the audit file.
+func IsTraced(ctx context.Context) bool { return ctx.Value(traceKey{}) != nil }
+
 // RequestID returns the id of the traced request, or a new one if ctx has no Trace.
 func RequestID(ctx context.Context) string {
 	if t, ok := ctx.Value(traceKey{}).(*Trace); ok {
@@ -108,7 +111,8 @@ func TraceVersion(ctx context.Context, version uint64) {
 	}
 }
 
-func traceFetch(ctx context.Context) {
+// TraceUncached keeps the audit line from saying that the request was served from the cache.
+func TraceUncached(ctx context.Context) {
 	t, ok := ctx.Value(traceKey{}).(*Trace)
 	if !ok {
 		return

@@ -139,9 +139,9 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 	}
 
 	// During a known outage, use the stale value at once. Without such a value, wait only until the outage has lasted for
-	// maxOutageWait.
+	// MaxOutageWait.
 	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
-	timeout := maxOutageWait
+	timeout := MaxOutageWait
 	if o := a.outage.Load(); o != nil {
 		if canUseStale {
 			return old.value.(V), nil
@@ -169,7 +169,7 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 	select {
 	case r := <-result:
 		if r.Err == nil {
-			traceFetch(ctx)
+			TraceUncached(ctx)
 			return r.Val.(V), nil
 		}
 		if !canUseStale || !isTransient(r.Err) {

@@ -117,7 +117,7 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 		return err
 	}
 	defer c.put(cacheKey{kind: "hold", name: name}, nil) // drop the cached hold afterwards, because it is outdated
-	return a.askWithin(ctx, maxOutageWait, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
+	return a.askWithin(ctx, MaxOutageWait, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
 // Key returns a version of a key, as converted by prepare. The converted value is cached, so all callers with the same

@@ -83,6 +83,10 @@ func (a *Application) checkPublishedPorts() (problems []error) {
 				problems = append(problems, fmt.Errorf("service %s: the port %s is already published by %s", s.Name, port, owner))
 			}
 			owners[port] = s.Name
+			if p.Protocol == "tcp" && p.Target == s.AgentPort {
+				problems = append(problems, fmt.Errorf("service %s: the agent cannot have the port %d, which the service publishes: "+
+					"choose another port for x-claviger.agent", s.Name, p.Target))
+			}
 		}
 	}
 	return problems

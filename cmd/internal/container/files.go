@@ -39,15 +39,27 @@ func (a *Application) WriteFiles(rootDir string, dev bool) error {
 			return fmt.Errorf("service %s: %w", s.Name, err)
 		}
 	}
-	if !a.usesTLS() {
-		return nil
+	// These agents share the sandbox of the guest's own, but not the options that the guest's other services may have given it.
+	for _, agent := range a.agentUnits() {
+		if err := root.Symlink("../claviger-agent.service", "."+unitsDir+agent.name+".d/10-agent.conf"); err != nil {
+			return err
+		}
 	}
-	// The second agent shares the sandbox of the first, but not the options that the guest's other services may have given it.
-	return root.Symlink("../claviger-agent.service", "."+unitsDir+tlsUnitName+".d/10-agent.conf")
+	return nil
 }
 
-func (a *Application) usesTLS() bool {
-	return a.servesLogs() || slices.ContainsFunc(a.Services, func(s Service) bool { return s.TLS != nil })
+// agentUnit is a copy of claviger-agent.service with other options.
+type agentUnit struct{ name, dropInName, dropIn string }
+
+// agentUnits returns the agents that the application needs. They are separate, so that sealing does not depend on a certificate.
+func (a *Application) agentUnits() (units []agentUnit) {
+	if a.servesLogs() || slices.ContainsFunc(a.Services, func(s Service) bool { return s.TLS != nil }) {
+		units = append(units, agentUnit{tlsUnitName, "20-tls.conf", tlsDropIn()})
+	}
+	if slices.ContainsFunc(a.Services, func(s Service) bool { return s.AgentPort != 0 }) {
+		units = append(units, agentUnit{agentUnitName, "20-listen.conf", agentDropIn()})
+	}
+	return units
 }
 
 // generateFiles returns the contents of the generated files by their paths in the guest.
@@ -87,9 +99,9 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	if a.servesLogs() {
 		files[unitsDir+logsUnitName] = logsUnit
 	}
-	if a.usesTLS() {
-		files[unitsDir+tlsUnitName] = "# The settings are in " + tlsUnitName + ".d.\n[Unit]\n"
-		files[unitsDir+tlsUnitName+".d/20-tls.conf"] = tlsDropIn()
+	for _, agent := range a.agentUnits() {
+		files[unitsDir+agent.name] = "# The settings are in " + agent.name + ".d.\n[Unit]\n"
+		files[unitsDir+agent.name+".d/"+agent.dropInName] = agent.dropIn
 	}
 	return files, nil
 }

@@ -27,6 +27,10 @@ const (
 	overridableFile = "/usr/lib/claviger/containers/overridable-variables"
 	// AgentDir is where an agent keeps the certificate for the services with TLS.
 	AgentDir = "/run/claviger-container-tls"
+	// AgentSocket is where another agent answers the services that have an AgentPort, and AgentTokenFile has its token.
+	AgentSocket    = agentAPIDir + "/socket"
+	AgentTokenFile = agentAPIDir + "/token"
+	agentAPIDir    = "/run/claviger-container-agent"
 )
 
 // VariablesSecret is the name of the policy's secret whose fields are the secret variables.
@@ -82,6 +86,7 @@ type Service struct {
 	Networks   []Attachment `json:"networks,omitempty"` // without any, the service has only loopback
 	Ports      []Port       `json:"ports,omitempty"`
 	ExtraHosts []Host       `json:"extra_hosts,omitempty"`
+	AgentPort  uint16       `json:"agent_port,omitempty"` // the service reaches the agent at this port of its own loopback address
 
 	DependsOn   []Dependency  `json:"depends_on,omitempty"`
 	HealthCheck *HealthCheck  `json:"health_check,omitempty"`

@@ -37,7 +37,11 @@ const (
 	ExitGiveUp   = 69 // it has failed more than MaxRestarts times
 )
 
-const tlsUnitName = "claviger-container-tls.service"
+// These units are copies of claviger-agent.service.
+const (
+	tlsUnitName   = "claviger-container-tls.service"
+	agentUnitName = "claviger-container-agent.service"
+)
 
 // unitName must not begin with "claviger-", because the console shows the output of those units to the host.
 func unitName(service string) string { return "container-" + service + ".service" }
@@ -53,6 +57,9 @@ func (a *Application) serviceUnit(s *Service) string {
 	}
 	if s.TLS != nil {
 		lines = append(lines, "Wants="+tlsUnitName, "After="+tlsUnitName)
+	}
+	if s.AgentPort != 0 {
+		lines = append(lines, "Wants="+agentUnitName, "After="+agentUnitName)
 	}
 
 	lines = append(lines, "", "[Service]",
@@ -106,5 +113,19 @@ Environment="OPTIONS=--files ` + AgentDir + ` --files-only tls"
 RuntimeDirectory=
 RuntimeDirectory=` + path.Base(AgentDir) + `
 RuntimeDirectoryPreserve=no
+`
+}
+
+// agentDropIn turns a copy of the agent's unit into one that answers on AgentSocket. It serves no stored secrets, because a service
+// receives only those that it names.
+func agentDropIn() string {
+	return `[Unit]
+Description=Agent of the containers
+
+[Service]
+Environment="OPTIONS=--listen unix://` + AgentSocket + ` --token-file ` + AgentTokenFile + ` --no-secrets"
+RuntimeDirectory=
+RuntimeDirectory=` + path.Base(agentAPIDir) + `
+RuntimeDirectoryMode=0700
 `
 }

@@ -26,7 +26,7 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 	}
 
 	output, err := exec.Command("systemd-analyze", "verify", "--man=no", "--root="+root,
-		unitName("db"), unitName("web"), tlsUnitName, logsUnitName, "claviger-container-firewall.service", "claviger-credentials.service").CombinedOutput()
+		unitName("db"), unitName("web"), tlsUnitName, agentUnitName, logsUnitName, "claviger-container-firewall.service", "claviger-credentials.service").CombinedOutput()
 	for line := range strings.Lines(string(output)) {
 		newerThanDebian12 := strings.Contains(line, "RestartSteps") || strings.Contains(line, "RestartMaxDelaySec")
 		if !newerThanDebian12 || !strings.Contains(line, "Unknown key") {

@@ -7,98 +7,169 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/agentenv"
+	"github.com/claviger/claviger/cmd/internal/agent/vault"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/internal/sealing"
 )
+
+// agentFlags are the flags of 'agent'.
+type agentFlags struct {
+	flags
+	http       vault.Door
+	endpoints  []agent.Door
+	offline    time.Duration
+	hasOffline bool // the user has set --offline
+	auditFile  string
+	user       string
+}
 
 // AgentCommand returns the command 'agent'. It serves secrets, keys and certificates to programs, through interfaces that they
 // already support. Each of these interfaces is an endpoint of the agent, and implements agent.Door.
 func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
-	var f flags
-	var offline time.Duration
-	var auditFile string
-	endpoints := agentEndpoints()
+	f := new(agentFlags)
+	f.endpoints = agentEndpoints(&f.http)
 	cmd := &cobra.Command{
-		Use: "agent", Short: "Serve secrets, keys and certificates to programs in any language",
-		Long: `The agent attests to the cluster, and serves the secrets, keys and certificates of its policy to the programs in the same VM or pod.
-See docs/tutorials/existing-service.md, and docs/how-to/kubernetes.md for --pod.
+		Use: "agent [PROGRAM...]", Short: "Serve sealing, secrets, keys and certificates to programs in any language",
+		Long: `The agent attests to the cluster, and serves its policy to the programs in the same VM, pod or Nitro Enclave.
+See docs/tutorials/sealing-any-language.md, docs/tutorials/existing-service.md, and docs/how-to/kubernetes.md for --pod.
+
+With -- PROGRAM, the agent listens on loopback, and starts the program with $` + agentenv.Address + ` and $` + agentenv.Token + `, and with the
+same values in $` + agentenv.VaultAddress + ` and $` + agentenv.VaultToken + `. It forwards signals to the program, and exits with its code.
 
 The agent caches responses in memory. Every 5 seconds it checks that the policy still allows this build, and clears the cache if not.
-While the cluster is unreachable, --vault serves from the cache for the duration of --offline. A host that cuts the network can therefore
-delay a revocation by that long. Certificates stay valid until they expire, and the secrets of --files remain until the cluster responds.`,
-		Example: `  claviger agent --vault 127.0.0.1:8200 --vault-token-file /run/claviger-agent/vault-token
+While the cluster is unreachable, Vault's API serves from the cache for the duration of --offline, and so does unsealing. A host that cuts the
+network can therefore delay a revocation by that long. Certificates stay valid until they expire, and the secrets of --files remain until the
+cluster responds.`,
+		Example: `  claviger agent --user app -- python3 app.py
+  claviger agent --listen 127.0.0.1:8200 --token-file /run/claviger-agent/token
+  claviger agent --vault 127.0.0.1:8200 --vault-token-file /run/claviger-agent/vault-token
   claviger agent --files /run/claviger-agent/files --files-signal HUP:/run/nginx.pid
   claviger agent --spiffe /run/claviger-agent/spiffe.sock`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			enabled, err := enabledEndpoints(endpoints)
-			if err != nil {
-				return err
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
+				return cli.Usagef("unexpected argument %q; to start a program, write -- before its name", args[0])
 			}
-			if cmd.Flags().Changed("offline") && !cmd.Flags().Changed("vault") {
-				return cli.Usagef("--offline needs --vault: it does not limit certificates, or the secrets of --files")
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			f.hasOffline = cmd.Flags().Changed("offline")
+			if len(args) > 0 {
+				return f.runWithProgram(cmd.Context(), args)
 			}
-			if offline < agent.MinOffline {
-				return cli.Usagef("--offline %s is too short: use at least %s", offline, agent.MinOffline)
+			if f.user != "" {
+				return cli.Usagef("--user needs -- PROGRAM")
 			}
-			flushLog := s.QueueLog()
-			defer flushLog()
-			log, err := daemon.Log{}.Logger(s)
-			if err != nil {
-				return err
-			}
-			audit, err := openAuditFile(auditFile, log)
-			if err != nil {
-				return err
-			}
-			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
-				return runAgent(ctx, sess, enabled, offline, audit, log, s.Getenv("NOTIFY_SOCKET"))
-			})
+			return f.run(cmd.Context(), func(log *slog.Logger, policy string) { log.Info("ready", "policy", policy) })
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
 	f.sandbox.registerFlags(cmd)
-	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from the cache while the cluster is unreachable")
-	cmd.Flags().StringVar(&auditFile, "audit-file", "", "append a JSON line for each request to this `file`, and refuse requests that cannot be recorded")
-	for _, endpoint := range endpoints {
-		endpoint.Register(cmd.Flags())
+	flags := cmd.Flags()
+	flags.DurationVar(&f.offline, "offline", agent.DefaultOffline,
+		"how long to serve from the cache while the cluster is unreachable; without this flag, unsealing continues for an hour")
+	flags.StringVar(&f.auditFile, "audit-file", "", "append a JSON line for each request to this `file`, and refuse requests that cannot be recorded")
+	flags.StringVar(&f.user, "user", "", "run the program as this `user`, or USER:GROUP, so that it cannot reach the quote device")
+	for _, endpoint := range f.endpoints {
+		endpoint.Register(flags)
 	}
 	return cmd
 }
 
-// runAgent waits until the cluster allows this guest, and then serves the endpoints until ctx ends.
-func runAgent(ctx context.Context, sess *session, endpoints []agent.Door, offline time.Duration,
-	audit *agent.AuditFile, log *slog.Logger, notifySocket string,
-) error {
+func (f *agentFlags) runWithProgram(ctx context.Context, args []string) error {
+	d, err := newDelivery(args, f.s.Env, f.user)
+	if err != nil {
+		return err
+	}
+	f.http.ServeProgram()
+	return serveProgram(ctx, d, func(ctx context.Context, start func(address, token string)) error {
+		return f.run(ctx, func(*slog.Logger, string) { start(f.http.ProgramAccess()) })
+	})
+}
+
+// run waits until the cluster allows this guest, opens the endpoints, calls ready, and serves until ctx ends.
+func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, policy string)) error {
+	enabled, err := enabledEndpoints(f.endpoints)
+	if err != nil {
+		return err
+	}
+	if f.hasOffline && !slices.Contains(enabled, agent.Door(&f.http)) {
+		return cli.Usagef("--offline needs --vault or --listen: it does not limit certificates, or the secrets of --files")
+	}
+	if f.offline < agent.MinOffline {
+		return cli.Usagef("--offline %s is too short: use at least %s", f.offline, agent.MinOffline)
+	}
+	flushLog := f.s.QueueLog()
+	defer flushLog()
+	log, err := daemon.Log{}.Logger(f.s)
+	if err != nil {
+		return err
+	}
+	audit, err := openAuditFile(f.auditFile, log)
+	if err != nil {
+		return err
+	}
+	return f.withSession(ctx, func(ctx context.Context, sess *session) error {
+		a, err := f.connect(ctx, sess, audit, log)
+		if err != nil {
+			return err
+		}
+		return a.Run(ctx, enabled, func() error {
+			ready(log, sess.policy)
+			return notifyReady(f.s.Getenv("NOTIFY_SOCKET"))
+		})
+	})
+}
+
+// connect returns an agent once the cluster allows this guest.
+func (f *agentFlags) connect(ctx context.Context, sess *session, audit *agent.AuditFile, log *slog.Logger) (*agent.Agent, error) {
 	sess.warn = func(text string) { log.Warn(text) }
-	if !sess.keys.Governed() {
+	cfg := agent.Config{
+		Cluster: agent.Connected(sess.client, sess.keys),
+		Client:  sess.client,
+		Policy:  sess.policy,
+		Offline: f.offline,
+		Log:     log,
+		Audit:   audit,
+	}
+	switch {
+	case sess.keys.Governed():
+		cfg.Sealing = f.sealingConnection(sess, log)
+	case f.http.Seals():
+		return nil, cli.Usagef("sealing needs a policy, because a new image or new firmware would otherwise lose the data: "+
+			"pass --policy, or write 'policy: POLICY:<id>' into %s", configFile)
+	default:
 		log.Warn("this guest has no policy: it has no secrets, and a new image or new firmware gets other keys")
 	}
 
 	var a *agent.Agent
 	err := sess.withTimeout(ctx, func(ctx context.Context) (err error) {
-		a, err = agent.New(ctx, agent.Config{
-			Cluster: agent.Connected(sess.client, sess.keys),
-			Client:  sess.client,
-			Policy:  sess.policy,
-			Offline: offline,
-			Log:     log,
-			Audit:   audit,
-		})
+		a, err = agent.New(ctx, cfg)
 		return err
 	})
-	if err != nil {
-		return err
+	return a, err
+}
+
+func (f *agentFlags) sealingConnection(sess *session, log *slog.Logger) *sealing.Connection {
+	cfg := sealing.ConnectionConfig{
+		Place:        sess.place,
+		Cluster:      sess.client,
+		Policy:       sess.policy,
+		Log:          log,
+		AddHint:      func(_ context.Context, err error) error { return sess.addAllowHint(err) },
+		NewAddresses: "give the agent a cluster file with their addresses",
 	}
-	return a.Run(ctx, endpoints, func() error {
-		log.Info("ready", "policy", sess.policy)
-		return notifyReady(notifySocket)
-	})
+	if f.hasOffline { // by default, unsealing keeps the root package's promise
+		cfg.Offline = f.offline
+	}
+	return sealing.NewConnection(cfg)
 }
 
 // enabledEndpoints returns the endpoints that the flags enable. It fails if there are none.
@@ -114,7 +185,7 @@ func enabledEndpoints(endpoints []agent.Door) ([]agent.Door, error) {
 		}
 	}
 	if len(enabled) == 0 {
-		return nil, cli.Usagef("nothing to serve; pass --vault, --files or --spiffe, as in --vault 127.0.0.1:8200 --vault-token-file FILE")
+		return nil, cli.Usagef("nothing to serve; pass -- PROGRAM, --listen, --vault, --files or --spiffe, as in --vault 127.0.0.1:8200 --vault-token-file FILE")
 	}
 	return enabled, nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // agentEndpoints returns all endpoints of the agent. The endpoints for files and for SPIFFE share one certificate.
-func agentEndpoints() []agent.Door {
+func agentEndpoints(http *vault.Door) []agent.Door {
 	certificates := new(renewal.Source)
-	return []agent.Door{new(vault.Door), files.NewDoor(certificates), spiffe.NewDoor(certificates)}
+	return []agent.Door{http, files.NewDoor(certificates), spiffe.NewDoor(certificates)}
 }

@@ -37,7 +37,7 @@ func (sess *session) diskHolder(ctx context.Context, v *luks.Volume, keyName str
 		return workloadkeys.Holder{}, err
 	}
 	machine := func() [32]byte {
-		id, _ := machineID(ctx, sess.tee) // zero if the platform hides it
+		id, _ := machineID(ctx, sess.place.TEE) // zero if the platform hides it
 		return id
 	}
 	name := keyName + "@" + uuid + "/" + identifyCopy(os.DirFS("/sys"), device, machine)

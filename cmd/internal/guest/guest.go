@@ -17,7 +17,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
-	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
@@ -66,8 +65,8 @@ func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, time
 
 // session is a guest's connection to its cluster, for the duration of one command.
 type session struct {
+	place     *platform.Place
 	client    *client.Client
-	tee       enclave.TEE
 	timeout   time.Duration // applies to each key separately
 	endpoints []string
 	keys      *workloadkeys.Keys // the keys that are bound to the constraint in the field policy
@@ -105,7 +104,7 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 	}
 
 	sess := &session{
-		tee:       place.TEE,
+		place:     place,
 		clusterID: place.Cluster.ClusterID,
 		endpoints: place.Cluster.Endpoints,
 		timeout:   f.timeout,

@@ -82,6 +82,25 @@ type delivery struct {
 	files   map[string][]byte
 }
 
+// newDelivery looks up a program and its user, so that a mistake in either is found before any key is requested.
+func newDelivery(args, env []string, user string) (_ *delivery, err error) {
+	d := &delivery{args: args, env: env, files: map[string][]byte{}}
+	d.program, err = exec.LookPath(args[0])
+	if err != nil {
+		return nil, cli.Usagef("%s cannot be run, so no keys were requested: %w", args[0], err)
+	}
+	d.user, err = lookUpAccount(user)
+	if err != nil {
+		return nil, err
+	}
+	if u := d.user; u != nil {
+		d.setVariable("HOME", u.home)
+		d.setVariable("USER", u.name)
+		d.setVariable("LOGNAME", u.name)
+	}
+	return d, nil
+}
+
 // runRequest is the parsed form of runFlags.
 type runRequest struct {
 	files, variables, mounts     []keySpec
@@ -136,21 +155,10 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	d := &delivery{args: args, env: f.s.Env, files: map[string][]byte{}}
-	d.program, err = exec.LookPath(args[0])
-	if err != nil {
-		return cli.Usagef("%s cannot be run, so no keys were requested: %w", args[0], err)
-	}
-	d.user, err = lookUpAccount(f.user)
+	d, err := newDelivery(args, f.s.Env, f.user)
 	if err != nil {
 		return err
 	}
-	if u := d.user; u != nil {
-		d.setVariable("HOME", u.home)
-		d.setVariable("USER", u.name)
-		d.setVariable("LOGNAME", u.name)
-	}
-
 	err = f.withSession(ctx, func(ctx context.Context, sess *session) error { return sess.fillDelivery(ctx, d, request) })
 	if err != nil {
 		return err
@@ -235,6 +243,11 @@ func (d *delivery) setVariable(name, value string) {
 	d.env = append(withoutVariable(d.env, name), name+"="+value)
 }
 
+func (d *delivery) getVariable(name string) string {
+	programEnv := &cli.Streams{Env: d.env}
+	return programEnv.Getenv(name)
+}
+
 func withoutVariable(env []string, name string) (others []string) {
 	for _, pair := range env {
 		if !strings.HasPrefix(pair, name+"=") {
@@ -273,8 +286,7 @@ func (d *delivery) writeFiles(dir string) error {
 		}
 	}
 	d.setVariable(KeysVariable, dir)
-	programEnv := &cli.Streams{Env: d.env} // used only for its Getenv
-	if programEnv.Getenv(credentialsVariable) == "" {
+	if d.getVariable(credentialsVariable) == "" {
 		d.setVariable(credentialsVariable, dir)
 	}
 	return nil

@@ -151,12 +151,20 @@ func (d *delivery) runAsChild() (err error) {
 	if err := d.writeFiles(dir); err != nil {
 		return err
 	}
+	return superviseChild(d.command())
+}
+
+func (d *delivery) command() *exec.Cmd {
 	cmd := &exec.Cmd{Path: d.program, Args: d.args, Env: d.env, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	cmd.SysProcAttr = &syscall.SysProcAttr{}
 	if u := d.user; u != nil {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(u.uid), Gid: uint32(u.gid), Groups: u.groups}
 	}
+	return cmd
+}
 
+// superviseChild starts a program, forwards signals to it, and returns its exit code as waitForProgram does.
+func superviseChild(cmd *exec.Cmd) error {
 	releaseInterrupts := interrupt.Hold()
 	defer releaseInterrupts()
 	signals := make(chan os.Signal, 16)

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/sealing/pinned"
 )
 
 // Keys starts a simulated cluster with a policy that allows the named program, and returns what [claviger.Open] would
@@ -50,7 +50,7 @@ func (m *Machine) Keys(build app.Config) (*claviger.Keys, error) {
 
 	ctx, cancel := context.WithTimeout(m.site.t.Context(), waitLimit)
 	defer cancel()
-	keys, err := sealing.Open(ctx, sealing.Config{Pin: pin, Name: build.Name, Getenv: getenv, Log: build.Logger})
+	keys, err := pinned.Open(ctx, pinned.Config{Pin: pin, Name: build.Name, Getenv: getenv, Log: build.Logger})
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/sealing/pinned"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -92,7 +92,7 @@ func DoJSON(c *http.Client, r *http.Request, reply any) error {
 
 // OpenKeys is claviger.Open with a pin that a command has printed, and with the given environment.
 func OpenKeys(ctx context.Context, pin, name string, env map[string]string) (*claviger.Keys, error) {
-	keys, err := sealing.Open(ctx, sealing.Config{
+	keys, err := pinned.Open(ctx, pinned.Config{
 		Pin:    []byte(pin),
 		Name:   name,
 		Getenv: func(variable string) string { return env[variable] },

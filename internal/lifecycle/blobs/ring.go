@@ -11,6 +11,7 @@
 package blobs
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -44,6 +45,8 @@ type Config struct {
 	// Name is the key's full name in the cluster.
 	Name string
 	Log  *slog.Logger
+	// Offline replaces OfflineLimit, unless it is zero.
+	Offline time.Duration
 
 	// AddHint adds a remedy to the cluster's refusal of this build.
 	AddHint func(context.Context, error) error
@@ -88,6 +91,7 @@ type Ring struct {
 
 // New returns the Ring of a program. It sends no request until it is used. The caller closes it.
 func New(cfg Config) (_ *Ring, err error) {
+	cfg.Offline = cmp.Or(cfg.Offline, OfflineLimit)
 	r := &Ring{cfg: cfg, asking: make(queue, 1), fetching: make(queue, 1)}
 	r.state.Store(&state{})
 	r.fetcher = fetcher{Ring: r, screen: screen{Ring: r, refusals: map[keyID]remembered[error]{}}}
@@ -117,6 +121,20 @@ func (r *Ring) Connect(ctx context.Context) error {
 	}
 	r.noteAnswer(a)
 	r.startWatcher()
+	return nil
+}
+
+// AwaitFirstAnswer does the work of Connect and Prefetch for a Ring that other callers may be using already. It returns at once if the
+// Ring has asked the cluster before. The error only says that ctx has ended; Ready has the answer.
+func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
+	neverAsked := time.Time{}
+	if r.state.Load().askedAt.After(neverAsked) {
+		return nil
+	}
+	if _, err := r.askUnlessAskedSince(ctx, justAfter(neverAsked), r.askAboutHold); err != nil {
+		return err
+	}
+	r.Prefetch(ctx)
 	return nil
 }
 

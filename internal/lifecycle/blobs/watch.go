@@ -118,7 +118,7 @@ func (r *Ring) noteAnswer(a answer) *state {
 	isOffline := false
 	before, after := r.update(func(s *state) {
 		s.apply(a)
-		isOffline = len(s.keys) > 0 && time.Since(s.answeredAt) >= OfflineLimit
+		isOffline = len(s.keys) > 0 && time.Since(s.answeredAt) >= r.cfg.Offline
 		if isOffline {
 			s.dropKeys(everyKey)
 		}
@@ -129,7 +129,7 @@ func (r *Ring) noteAnswer(a answer) *state {
 	r.logCondition(before, after)
 	r.logVersions(before, after)
 	if isOffline {
-		r.cfg.Log.Error("claviger: the cluster has not answered for too long, so unsealing has stopped too", "limit", OfflineLimit)
+		r.cfg.Log.Error("claviger: the cluster has not answered for too long, so unsealing has stopped too", "limit", r.cfg.Offline)
 	}
 	return after
 }

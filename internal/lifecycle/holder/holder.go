@@ -63,3 +63,21 @@ func ExplainMinimums(err error) error {
 // the snapshot's epoch.
 const LowerEpochAdvice = "If the cluster was restored under a lower epoch number than it once had, its operators must " +
 	"restore it again, and choose a higher one with 'claviger cluster recover approve --epoch'"
+
+// ErrNoResponse means that a starting program has waited in vain for an answer from the cluster.
+var ErrNoResponse = errors.New("no cluster node responded")
+
+// maxNameLength is the maximum length of the name of a program or a map.
+const maxNameLength = 64
+
+// ValidName reports whether s can be the name of a program or a map.
+func ValidName(s string) bool {
+	for _, c := range []byte(s) {
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' && c != '_' {
+			return false
+		}
+	}
+	return len(s) > 0 && len(s) <= maxNameLength
+}

@@ -140,7 +140,7 @@ services:
     volumes: [data:/data/, "renamed:/old:ro,nocopy", /cache, {type: tmpfs, target: /run, tmpfs: {mode: 01777}}]
     secrets: [{source: key, target: k, uid: "33", mode: 0400}]
     configs: [motd]
-    x-claviger: {tls: /tls, tls_signal: USR1}
+    x-claviger: {tls: /tls, tls_signal: USR1, agent: 8200}
 networks: {back: {internal: true, driver: bridge}}
 volumes: {data: , renamed: {name: old}}
 secrets: {key: {external: true}}
@@ -175,6 +175,8 @@ func TestSupportedKeys(t *testing.T) {
 		},
 		Files: []container.File{{Target: "/run/secrets/k", Secret: "key", UID: 33, Mode: 0o400}, {Target: "/motd", Content: container.Literal("hello")}},
 		TLS:   &container.TLS{Target: "/tls", Signal: "USR1"},
+
+		AgentPort: 8200,
 	}})
 }
 
@@ -235,6 +237,9 @@ func TestRefusals(t *testing.T) {
 		webWith("ports: ['80:80', '80:81']"):      "already published",
 		webWith("depends_on: [db]"):               "undefined service",
 		webWith("x-claviger: {tls: [a]}"):         "directory for the certificate",
+		webWith("x-claviger: {agent: true}"):      "expected a port",
+		webWith("x-claviger: {agent: 65536}"):     "expected a port",
+		webWith("x-claviger: {agent: }"):          "a port for the agent",
 		webWith("volumes: [/etc:/a]"):             "outside the Compose file's folder",
 		webWith("volumes: [../x:/a:ro]"):          "outside the Compose file's folder",
 		webWith("volumes: [~/x:/a:ro]"):           "outside the Compose file's folder",

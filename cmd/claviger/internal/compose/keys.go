@@ -40,7 +40,7 @@ var keyTable = map[string][]rule{
 		{ignored, "version", "it is obsolete"},
 		{refused, "include", oneFile},
 	},
-	"x-claviger": {{public, "public log_readers", ""}, {refused, "tls tls_signal", "this belongs in the x-claviger of a service"}},
+	"x-claviger": {{public, "public log_readers", ""}, {refused, "tls tls_signal agent", "this belongs in the x-claviger of a service"}},
 
 	"services": {{public, "*", ""}},
 	"services.*": {
@@ -68,7 +68,7 @@ var keyTable = map[string][]rule{
 		{refused, "runtime", "the guest runs all containers with crun"},
 		{refused, "extends", oneFile},
 	},
-	"services.*.x-claviger":  {{public, "tls tls_signal", ""}, {refused, "public log_readers", "this belongs in an x-claviger at the top level of the file"}},
+	"services.*.x-claviger":  {{public, "tls tls_signal agent", ""}, {refused, "public log_readers", "this belongs in an x-claviger at the top level of the file"}},
 	"services.*.environment": {{private, "*", ""}},
 	"services.*.extra_hosts": {{public, "*", ""}},
 	"services.*.sysctls":     {{public, "*", ""}},

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
@@ -42,7 +41,6 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		CapDrop:    config.CapDrop,
 		GroupAdd:   config.GroupAdd,
 		ExtraHosts: p.translateHosts(config.ExtraHosts, s.where+".extra_hosts"),
-		TLS:        p.translateTLS(config.Extensions["x-claviger"], s.where+".x-claviger"),
 		Networks:   translateAttachments(config),
 		Ports:      p.translatePorts(config.Ports, s.where+".ports"),
 		DependsOn:  p.translateDependencies(config.DependsOn, s.where+".depends_on"),
@@ -50,6 +48,7 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		StopGrace:  time.Duration(valueOrZero(config.StopGracePeriod)),
 		Limits:     translateLimits(config),
 	}
+	s.base.TLS, s.base.AgentPort = p.translateExtension(config.Extensions["x-claviger"], s.where+".x-claviger")
 	s.base.CapAdd, s.base.CapIgnored = p.translateAddedCapabilities(config, s.where+".cap_add")
 	s.base.Restart, s.base.MaxRestarts = p.translateRestart(cmp.Or(config.Restart, p.defaultRestart(config.Name)), s.where+".restart")
 	if policy := valueOrZero(config.Deploy).RestartPolicy; policy != nil { // which takes precedence in Docker too
@@ -221,21 +220,6 @@ func translateLimits(config types.ServiceConfig) container.Limits {
 		limits.Ulimits = append(limits.Ulimits, container.Ulimit{Name: name, Soft: int64(soft), Hard: int64(hard)})
 	}
 	return limits
-}
-
-func (p *Project) translateTLS(extension any, where string) *container.TLS {
-	if extension == nil {
-		return nil
-	}
-	var settings struct {
-		Dir    string `yaml:"tls"`
-		Signal string `yaml:"tls_signal"`
-	}
-	if err := loader.Transform(extension, &settings); err != nil || settings.Dir == "" {
-		p.report.refuse(where, "expected the directory for the certificate, as in 'x-claviger: {tls: /run/tls}'")
-		return nil
-	}
-	return &container.TLS{Target: settings.Dir, Signal: settings.Signal}
 }
 
 func (p *Project) translateDependencies(config types.DependsOnConfig, where string) []container.Dependency {

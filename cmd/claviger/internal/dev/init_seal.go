@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/sealing/pinned"
 )
 
 func initSealCommand(s *cli.Streams) *cobra.Command {
@@ -52,8 +52,8 @@ To create a new program inside a module, write ./NAME.`,
 // sealTemplate is the template of 'claviger init seal'.
 type sealTemplate struct{ app *newApp }
 
-func (t sealTemplate) prepareFiles(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) ([]files.New, error) {
-	pin, err := t.pinPolicy(ctx, s, pinned)
+func (t sealTemplate) prepareFiles(ctx context.Context, s *cli.Streams, cluster *clusterfile.File) ([]files.New, error) {
+	pin, err := t.pinPolicy(ctx, s, cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (t sealTemplate) prepareFiles(ctx context.Context, s *cli.Streams, pinned *
 	if !t.app.hardware {
 		list = append(list, files.New{Name: productionPin}) // claviger.Open says how to fill the empty file
 	}
-	ignored := fmt.Sprintf("/%s\n/%[1]s-bundle*\n/%[1]s.exe\n/%s\n/claviger-dev/\n/go.work*\n/private.pem\n", t.app.name, sealing.PinFile)
+	ignored := fmt.Sprintf("/%s\n/%[1]s-bundle*\n/%[1]s.exe\n/%s\n/claviger-dev/\n/go.work*\n/private.pem\n", t.app.name, pinned.PinFile)
 	return append(list,
 		files.New{Name: t.pinFile(), Content: string(pin)},
 		// The program and EGo's mount need this folder, also in a clone.
@@ -81,7 +81,7 @@ func (t sealTemplate) pinFile() string {
 	if t.app.hardware {
 		return productionPin
 	}
-	return sealing.PinFile
+	return pinned.PinFile
 }
 
 // pinPolicy returns the pin of the policy in --policy. Without that flag, it creates a policy on the cluster of 'claviger dev'.

@@ -20,6 +20,7 @@ type contents struct {
 	Secrets  []neededSecret  `json:"secrets"`
 
 	compose.Summary
+	AgentUsers   []string        `json:"agent_users,omitempty"` // the services that can obtain keys from the agent
 	LogReaders   []string        `json:"log_readers,omitempty"`
 	DroppedPorts []publishedPort `json:"dropped_ports,omitempty"` // on loopback, so only development has them
 	Weakenings   []string        `json:"weakenings,omitempty"`
@@ -36,6 +37,9 @@ func (f *folder) describeContents() contents {
 	}
 	for _, service := range f.application().Services {
 		c.Services = append(c.Services, service.Name)
+		if service.AgentPort != 0 {
+			c.AgentUsers = append(c.AgentUsers, service.Name)
+		}
 		for _, p := range service.Ports {
 			if p.DevOnly && !f.development {
 				c.DroppedPorts = append(c.DroppedPorts, publishedPort{p.Published, p.Protocol, service.Name})
@@ -133,6 +137,9 @@ func (c contents) printText(w io.Writer) {
 			text += "; optional: " + strings.Join(secret.Optional, ", ")
 		}
 		table.Add("secret", "%s", text)
+	}
+	if len(c.AgentUsers) > 0 {
+		table.Add("agent", "%s can seal, and obtain keys and tokens", strings.Join(c.AgentUsers, ", "))
 	}
 	for _, key := range c.LogReaders {
 		table.Add("log reader", "%s, on port %d", key, container.LogPort)

@@ -14,6 +14,9 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -69,7 +72,14 @@ func (c *Cluster) Guest(name, lifetime string) agent.Config {
 	tee := Must(Must(c.nodes.World.Machine(name))(c.t).Launch(sim.App(name)))(c.t)
 	guest, constraint := Must(c.nodes.Client(tee))(c.t), policy.Governed(id).String()
 	c.t.Cleanup(func() { guest.Close() })
-	return agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, constraint)), Client: guest, Policy: constraint}
+	conn := sealing.NewConnection(sealing.ConnectionConfig{
+		Place:   &platform.Place{TEE: tee, Collateral: c.nodes.World.Collateral, Cluster: &clusterfile.File{Endpoints: c.nodes.Endpoints()}},
+		Cluster: guest,
+		Policy:  constraint,
+		Log:     quiet,
+		AddHint: func(_ context.Context, err error) error { return err },
+	})
+	return agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, constraint)), Client: guest, Policy: constraint, Sealing: conn}
 }
 
 func document(name, lifetime string) *govern.Document {
@@ -108,6 +118,22 @@ func (c *Cluster) Sign(name string, s govern.Statement) {
 		s.Name = p.Name
 	}
 	c.govern(people, &s)
+}
+
+// Holders returns the names that hold a key version of a guest's policy.
+func (c *Cluster) Holders(name string) (names []string) {
+	people := c.people()
+	p := Must(people.Policy(c.t.Context(), "acme/"+name))(c.t)
+	read := &govern.Statement{
+		Claviger: govern.Label, Kind: govern.Read, Cluster: c.nodes.Pins.ClusterID, Epoch: p.Epoch,
+		Name: "acme", Expires: time.Now().UTC().Format(time.DateOnly),
+	}
+	text := Must(read.Marshal())(c.t)
+	request := api.UsageRequest{Statement: string(text), Signature: governtest.Signatures(text, approver)[0], Policy: p.ID}
+	for _, holder := range Must(people.Usage(c.t.Context(), request))(c.t).Holders {
+		names = append(names, holder.Name)
+	}
+	return names
 }
 
 // Put writes a secret of a guest's policy. An empty value deletes it.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/sealapi"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -28,10 +29,10 @@ func (s *server) withAudit(next http.Handler) http.Handler {
 		}
 		// Withholding the response would not undo a change of min_decryption_version, so that request is also recorded beforehand.
 		if keyConfigPath.MatchString(r.URL.Path) && s.agent.Audit.Record(line) != nil {
-			refuseUnrecorded(w)
+			refuseUnrecorded(w, r)
 			return
 		}
-		next.ServeHTTP(&auditedWriter{ResponseWriter: w, record: func(status int, hasData bool) error {
+		next.ServeHTTP(&auditedWriter{ResponseWriter: w, request: r, record: func(status int, hasData bool) error {
 			line.Type = "response"
 			line.Response = trace.Response(status)
 			line.Error = auditError(status, hasData)
@@ -86,13 +87,18 @@ func auditError(status int, hasData bool) string {
 	return strings.ToLower(http.StatusText(status))
 }
 
-func refuseUnrecorded(w http.ResponseWriter) {
+func refuseUnrecorded(w http.ResponseWriter, r *http.Request) {
+	if isForSealAPI(r) {
+		sealapi.RefuseUnrecorded(w)
+		return
+	}
 	httpserver.Write(w, http.StatusServiceUnavailable, "application/json", fmt.Appendf(nil, `{"errors":[%q]}`, agent.ErrNotRecorded))
 }
 
 // auditedWriter lets a response pass only after it is recorded. Handlers must call WriteHeader, as httpserver.Write does.
 type auditedWriter struct {
 	http.ResponseWriter
+	request  *http.Request
 	record   func(status int, hasData bool) error
 	hasData  bool
 	recorded bool
@@ -107,7 +113,7 @@ func noteDataForAudit(w http.ResponseWriter) {
 
 func (w *auditedWriter) WriteHeader(status int) {
 	if w.record(status, w.hasData) != nil {
-		refuseUnrecorded(w.ResponseWriter)
+		refuseUnrecorded(w.ResponseWriter, w.request)
 		return
 	}
 	w.recorded = true

@@ -16,7 +16,9 @@ func TestFlags(t *testing.T) {
 		"--vault 127.0.0.1:8200": "", "--vault http://localhost:8200/": "", "--vault [::1]:8200": "", "--vault unix:///run/v": "",
 		"--vault 0.0.0.0:8200": "not loopback", "--vault 0.0.0.0:8200 --vault-any-address-unsafe": "",
 		"--vault :8200": "IP address", "--vault vault.example:8200": "IP address", "--vault https://127.0.0.1:8200": "no TLS",
-		"--vault [::1]:1 --vault-key a=rsa-2048": "NAME=TYPE", "--vault [::1]:1 --vault-key a=ed25519,derived": "NAME=TYPE", "": "need --vault",
+		"--vault [::1]:1 --vault-key a=rsa-2048": "NAME=TYPE", "--vault [::1]:1 --vault-key a=ed25519,derived": "NAME=TYPE", "": "need --vault ADDRESS",
+		"--listen 127.0.0.1:1 --vault 127.0.0.1:2": "--listen needs --token-file", "--vault [::1]:1 --token-file t": "need --listen ADDRESS",
+		"--vault [::1]:1 --listen 0.0.0.0:2 --token-file t": "not loopback", "--vault [::1]:1 --listen unix:///run/a --token-file t": "",
 	} {
 		d, flags := new(Door), pflag.NewFlagSet("", pflag.ContinueOnError)
 		d.Register(flags)

@@ -47,7 +47,7 @@ func withFixture(t *testing.T, test func(w *fixture)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.server = &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}, "ed": {typ: typeEd25519}, "rows": {typeAES, true}}}
+		w.server = &server{agent: a, token: []byte(testToken), keys: map[string]keyKind{"ec": {typ: typeP256}, "ed": {typ: typeEd25519}, "rows": {typeAES, true}}}
 		ctx, stop := context.WithCancel(t.Context())
 		defer time.Sleep(time.Minute) // lets pending calls to an unreachable cluster end
 		defer stop()

@@ -20,7 +20,7 @@ func startGuest(t *testing.T, cfg agent.Config) *fixture {
 	cfg.Cluster = agent.Connected(cfg.Client, workloadkeys.New(cfg.Client, cfg.Policy))
 	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
 	a := agenttest.Must(agent.New(t.Context(), cfg))(t)
-	return &fixture{t: t, server: &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}}}}
+	return &fixture{t: t, server: &server{agent: a, token: []byte(testToken), keys: map[string]keyKind{"ec": {typ: typeP256}}}}
 }
 
 // awaitVersion asks for the versions until the newest is the given one.

@@ -18,6 +18,8 @@ type server struct {
 	agent *agent.Agent
 	token []byte
 	keys  map[string]keyKind // of --vault-key
+
+	noSecrets bool
 }
 
 // object is a JSON object of a reply.
@@ -45,7 +47,7 @@ type envelope struct {
 // dataReply returns a successful reply with v in an envelope.
 func dataReply(v any) reply { return reply{status: http.StatusOK, body: &envelope{Data: v}} }
 
-var mountTypes = map[string]string{"secret": "kv", "transit": "transit", "auth": "token"}
+var mountTypes = map[string]string{"secret": "kv", "transit": "transit", "auth": "token", "claviger": "claviger"}
 
 // httpError is an error with an HTTP status. Its text never contains a value from a request's body.
 type httpError struct {
@@ -120,13 +122,17 @@ func (s *server) route(w http.ResponseWriter, r *http.Request) (reply, error) {
 	case !slices.Contains([]string{"", "0", "0s"}, r.Header.Get("X-Vault-Wrap-Ttl")):
 		return reply{}, badRequest("the Claviger agent does not wrap responses: leave X-Vault-Wrap-TTL out")
 	case !s.hasValidToken(r):
-		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: send the token that the agent has written to its --vault-token-file")
+		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: send the token that the agent has written to its token file")
 	case strings.Contains(path, "//"):
 		return reply{}, badRequest("the path has an empty part")
 	}
 	mount, rest, _ := strings.Cut(path, "/")
 	switch mount {
 	case "secret":
+		if s.noSecrets {
+			return reply{}, httpErrorf(http.StatusForbidden, "permission denied: this agent serves no stored secrets. "+
+				"A Compose service receives those that it names under 'secrets' or 'environment'")
+		}
 		return s.serveKV(r, rest)
 	case "transit":
 		return s.serveTransit(w, r, rest)

@@ -160,6 +160,7 @@ func (l *launch) environment(home string) ([]string, error) {
 		}
 		values[v.Name] = value
 	}
+	l.addAgentVariables(values)
 	var env []string
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		env = append(env, name+"="+values[name])

@@ -44,6 +44,8 @@ type launch struct {
 	service   *container.Service
 	variables map[string]string // secret
 	user      ociUser
+
+	agentToken string // empty unless the service has an AgentPort
 }
 
 // Run starts a service, and returns when it has ended. When ctx ends, it stops the service. Like a report, the error is safe to show
@@ -79,6 +81,9 @@ func (l *launch) setUp(ctx context.Context) error {
 	}
 	// Wait first, so that a dependency's image is the one that fills a shared volume.
 	if err := l.waitForDependencies(ctx); err != nil {
+		return err
+	}
+	if err := l.waitForAgent(ctx); err != nil {
 		return err
 	}
 	if err := l.prepareBundle(); err != nil {

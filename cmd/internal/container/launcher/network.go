@@ -9,8 +9,10 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
+	"time"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -35,6 +37,9 @@ func (l *launch) createNetworkOnThisThread() error {
 	defer guest.Close()
 	if err := enterNewNamespace(l.inBundle("netns")); err != nil {
 		return err
+	}
+	if err := l.startAgentRelay(); err != nil {
+		return fmt.Errorf("the agent's port: %w", err)
 	}
 	if len(l.service.Networks) == 0 {
 		return nil
@@ -123,4 +128,21 @@ func hardwareAddress(address netip.Prefix) net.HardwareAddr {
 
 func linkAddress(address netip.Prefix) *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: address.Addr().AsSlice(), Mask: net.CIDRMask(address.Bits(), 32)}}
+}
+
+// serveConnections calls serve for each connection, for at most limit at one time. Further clients wait in the listener's queue.
+func serveConnections(listener net.Listener, limit int, serve func(net.Conn) error) {
+	var clients errgroup.Group
+	clients.SetLimit(limit)
+	for {
+		conn, err := listener.Accept()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil:
+			time.Sleep(pollInterval) // out of memory or descriptors
+		default:
+			clients.Go(func() error { return serve(conn) })
+		}
+	}
 }

@@ -60,7 +60,7 @@ func (l *launch) startResolver() error {
 		return fmt.Errorf("nft: %w: %s", err, output)
 	}
 	go r.serveUDP(udp)
-	go r.serveTCP(tcp)
+	go serveConnections(tcp, maxDNSClients, r.serveConnection)
 	return nil
 }
 
@@ -84,22 +84,6 @@ func (r *resolver) serveUDP(socket net.PacketConn) {
 			})
 		} else if response != nil {
 			_, _ = socket.WriteTo(response, client)
-		}
-	}
-}
-
-func (r *resolver) serveTCP(listener net.Listener) {
-	var clients errgroup.Group
-	clients.SetLimit(maxDNSClients)
-	for {
-		conn, err := listener.Accept()
-		switch {
-		case errors.Is(err, net.ErrClosed):
-			return
-		case err != nil:
-			time.Sleep(pollInterval) // out of memory or descriptors
-		default:
-			clients.Go(func() error { return r.serveConnection(conn) })
 		}
 	}
 }

@@ -33,7 +33,7 @@ func serveDNS(t *testing.T, r *resolver, network, address string) string {
 	listener, err := net.Listen(network, address)
 	must(t, err)
 	t.Cleanup(func() { listener.Close() })
-	go r.serveTCP(listener)
+	go serveConnections(listener, maxDNSClients, r.serveConnection)
 	return listener.Addr().String()
 }
 

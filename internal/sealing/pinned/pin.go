@@ -1,4 +1,4 @@
-package sealing
+package pinned
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/sealing"
 )
 
 // PinFile is the usual name of the pin.
@@ -38,19 +39,19 @@ func ReadPin(fsys fs.FS) ([]byte, error) {
 	})
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("%w: the pin: %w", ErrConfig, err)
+		return nil, fmt.Errorf("%w: the pin: %w", sealing.ErrConfig, err)
 	case len(names) == 0 && hasPlaceholder:
 		return nil, fmt.Errorf("%w: the development pin is missing: start 'claviger dev', "+
-			"and run 'claviger init seal .' in the program's folder", ErrConfig)
+			"and run 'claviger init seal .' in the program's folder", sealing.ErrConfig)
 	case len(names) == 0:
-		return nil, fmt.Errorf("%w: the pin is missing: put '//go:embed %s' above its variable, and %s", ErrConfig, PinFile, pinAdvice)
+		return nil, fmt.Errorf("%w: the pin is missing: put '//go:embed %s' above its variable, and %s", sealing.ErrConfig, PinFile, pinAdvice)
 	case len(names) > 1:
 		return nil, fmt.Errorf("%w: the pin has %d files, such as %s and %s: embed only %s in its variable",
-			ErrConfig, len(names), names[0], names[1], PinFile)
+			sealing.ErrConfig, len(names), names[0], names[1], PinFile)
 	}
 	content, err := fs.ReadFile(fsys, names[0])
 	if err == nil && len(bytes.TrimSpace(content)) == 0 { // ParsePin cannot name the file
-		return nil, fmt.Errorf("%w: the pin: it is empty; %s%s", ErrConfig, pinCommand, names[0])
+		return nil, fmt.Errorf("%w: the pin: it is empty; %s%s", sealing.ErrConfig, pinCommand, names[0])
 	}
 	return content, err
 }
@@ -59,7 +60,7 @@ func ReadPin(fsys fs.FS) ([]byte, error) {
 func ParsePin(raw []byte) (*clusterfile.File, error) {
 	pin, err := decodePin(raw)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the pin: %w; %s", ErrConfig, err, pinAdvice)
+		return nil, fmt.Errorf("%w: the pin: %w; %s", sealing.ErrConfig, err, pinAdvice)
 	}
 	return pin, nil
 }

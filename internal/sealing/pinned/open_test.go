@@ -1,4 +1,4 @@
-package sealing
+package pinned
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/kds/client"
@@ -60,16 +61,17 @@ func TestOpenDoesNotCallTemporaryFailuresInvalid(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cluster.Close()
-			k := &Keys{name: "orders", place: place, cluster: cluster}
-			if err := k.bindToPolicy("POLICY:"+strings.Repeat("5e", 32), quiet); err != nil {
+			conn := newConnection(place, cluster, "POLICY:"+strings.Repeat("5e", 32), quiet)
+			k, err := conn.Keys("orders")
+			if err != nil {
 				t.Fatal(err)
 			}
-			defer k.ring.Close()
-			program := &startup.Program{Getenv: func(string) string { return "" }, Log: quiet, ErrConfig: ErrConfig, ClusterSource: "the pin"}
+			defer k.Close()
+			program := &startup.Program{Getenv: func(string) string { return "" }, Log: quiet, ErrConfig: sealing.ErrConfig, ClusterSource: "the pin"}
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
-			err = k.explainOpenError(ctx, k.awaitAdmission(ctx, program))
-			if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrConfig) || !errors.Is(err, context.DeadlineExceeded) {
+			err = awaitAdmission(ctx, program, conn, k)
+			if !errors.Is(err, sealing.ErrUnavailable) || errors.Is(err, sealing.ErrConfig) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("got %v; want only ErrUnavailable, at the deadline", err)
 			}
 		})

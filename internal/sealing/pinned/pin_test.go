@@ -1,4 +1,4 @@
-package sealing_test
+package pinned_test
 
 import (
 	"encoding/binary"
@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/app/apptest"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/sealing/pinned"
 )
 
 func newPin(t *testing.T) (pin *clusterfile.File, text string) {
@@ -43,7 +44,7 @@ func TestPinIsTheSameHoweverItWasSaved(t *testing.T) {
 		"bare id":              strings.Replace(text, "POLICY:", "", 1),
 		"later optional field": strings.Replace(text, "{", `{"later": 1,`, 1),
 	} {
-		if got, err := sealing.ParsePin([]byte(saved)); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := pinned.ParsePin([]byte(saved)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v, %v; want %+v", name, got, err, want)
 		}
 	}
@@ -65,7 +66,7 @@ func TestBadPinsAreExplained(t *testing.T) {
 		{strings.Replace(text, `"min_epoch"`, `"other"`, 1), "no min_epoch"},
 		{strings.Replace(text, "{", `{"version": 2,`, 1), "update this program"},
 	} {
-		if _, err := sealing.ParsePin([]byte(c.pin)); !errors.Is(err, sealing.ErrConfig) || !strings.Contains(err.Error(), c.want) {
+		if _, err := pinned.ParsePin([]byte(c.pin)); !errors.Is(err, sealing.ErrConfig) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want ErrConfig with %q", err, c.want)
 		}
 	}
@@ -74,28 +75,28 @@ func TestBadPinsAreExplained(t *testing.T) {
 func TestPinIsTheOnlyEmbeddedFile(t *testing.T) {
 	t.Parallel()
 	embedded := fstest.MapFS{"pins/production.json": {Data: []byte("pin")}}
-	if got, err := sealing.ReadPin(embedded); err != nil || string(got) != "pin" {
+	if got, err := pinned.ReadPin(embedded); err != nil || string(got) != "pin" {
 		t.Errorf("one file: got %q, %v; want its content", got, err)
 	}
-	embedded[sealing.PinFile] = &fstest.MapFile{}
-	if _, err := sealing.ReadPin(embedded); !errors.Is(err, sealing.ErrConfig) {
+	embedded[pinned.PinFile] = &fstest.MapFile{}
+	if _, err := pinned.ReadPin(embedded); !errors.Is(err, sealing.ErrConfig) {
 		t.Errorf("two files: got %v, want ErrConfig", err)
 	}
 }
 
 func TestCloneWithoutAPinNamesTheCommand(t *testing.T) {
 	t.Parallel()
-	clone := fstest.MapFS{sealing.PinFile + sealing.PlaceholderSuffix: {Data: []byte("text")}}
+	clone := fstest.MapFS{pinned.PinFile + pinned.PlaceholderSuffix: {Data: []byte("text")}}
 	for want, embedded := range map[string]fstest.MapFS{
 		"claviger init seal .":   clone,
 		"--pin >production.json": {"production.json": {}},
 	} {
-		if _, err := sealing.ReadPin(embedded); !errors.Is(err, sealing.ErrConfig) || !strings.Contains(err.Error(), want) {
+		if _, err := pinned.ReadPin(embedded); !errors.Is(err, sealing.ErrConfig) || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want ErrConfig with %q", err, want)
 		}
 	}
-	clone[sealing.PinFile] = &fstest.MapFile{Data: []byte("pin")}
-	if got, err := sealing.ReadPin(clone); err != nil || string(got) != "pin" {
+	clone[pinned.PinFile] = &fstest.MapFile{Data: []byte("pin")}
+	if got, err := pinned.ReadPin(clone); err != nil || string(got) != "pin" {
 		t.Errorf("a pin beside the placeholder: got %q, %v; want its content", got, err)
 	}
 }

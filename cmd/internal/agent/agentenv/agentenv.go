@@ -1,0 +1,35 @@
+// Package agentenv sets the environment variables with which a program finds its agent.
+package agentenv
+
+import (
+	"cmp"
+	"net/url"
+)
+
+// The agent's own variables, and those that Vault's clients read.
+const (
+	Address      = "CLAVIGER_AGENT"
+	Token        = "CLAVIGER_AGENT_TOKEN"
+	VaultAddress = "VAULT_ADDR"
+	VaultToken   = "VAULT_TOKEN"
+)
+
+// Variables returns the variables to set for a program. The address is a URL, and getenv reads the program's other variables.
+func Variables(address, token string, getenv func(string) string) map[string]string {
+	variables := map[string]string{Address: address, Token: token, VaultAddress: address, VaultToken: token}
+
+	// Python and curl send even requests for loopback to a configured proxy, which would then see the token and all plaintext.
+	proxy := cmp.Or(getenv("http_proxy"), getenv("HTTP_PROXY"), getenv("all_proxy"), getenv("ALL_PROXY"))
+	exempt := cmp.Or(getenv("no_proxy"), getenv("NO_PROXY"))
+	agent, err := url.Parse(address)
+	if proxy == "" || exempt == "*" || err != nil || agent.Hostname() == "" {
+		return variables
+	}
+	if exempt != "" {
+		exempt += ","
+	}
+	exempt += agent.Hostname()
+	variables["no_proxy"] = exempt
+	variables["NO_PROXY"] = exempt
+	return variables
+}

@@ -1,0 +1,83 @@
+// Package sealing implements the calls of the module's root package, which documents them. The agent serves the same calls over HTTP.
+package sealing
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// ConnectionConfig describes a process's connection to its cluster. Only Offline is optional.
+type ConnectionConfig struct {
+	Place   *platform.Place
+	Cluster *client.Client
+	// Policy is the constraint that all keys and tokens belong to, in the form POLICY:<id>.
+	Policy string
+	Log    *slog.Logger
+	// AddHint adds a remedy to the cluster's refusal of this build.
+	AddHint func(context.Context, error) error
+	// NewAddresses tells the user what to do if the nodes have moved.
+	NewAddresses string
+	// Offline is how long keys stay in memory after the cluster's last answer. Zero means blobs.OfflineLimit.
+	Offline time.Duration
+}
+
+// Connection is what all names of one process share. A Go program has one name, and the agent has one for each that its programs use.
+type Connection struct {
+	ConnectionConfig
+	tokenTurn chan struct{} // holds a value while a token is being made
+}
+
+// NewConnection sends no request. The caller still owns the place and the client.
+func NewConnection(cfg ConnectionConfig) *Connection {
+	return &Connection{ConnectionConfig: cfg, tokenTurn: make(chan struct{}, 1)}
+}
+
+// CheckName returns an error that matches ErrConfig, unless name is valid for Connection.Keys.
+func CheckName(name string) error {
+	if !holder.ValidName(name) {
+		return fmt.Errorf("%w: the name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, name)
+	}
+	return nil
+}
+
+// Keys returns the keys of a name. They send no request until they are used. Closing them leaves the connection open.
+func (c *Connection) Keys(name string) (_ *Keys, err error) {
+	if err := CheckName(name); err != nil {
+		return nil, err
+	}
+	k := &Keys{name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy)}
+	k.ring, err = blobs.New(blobs.Config{
+		Cluster:    c.Cluster,
+		Keys:       k.policyKeys,
+		Name:       k.blobKeyName(),
+		Log:        c.Log,
+		Offline:    c.Offline,
+		AddHint:    c.AddHint,
+		RecordHold: recordHold,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return k, nil
+}
+
+// OwningKeys is like Keys for the only name of a process. The place and the client are closed with the keys, or at once after an error.
+func (c *Connection) OwningKeys(name string) (*Keys, error) {
+	k, err := c.Keys(name)
+	if err != nil {
+		return nil, errors.Join(err, c.close())
+	}
+	k.ownsConn = true
+	return k, nil
+}
+
+func (c *Connection) close() error { return errors.Join(c.Cluster.Close(), c.Place.Close()) }
