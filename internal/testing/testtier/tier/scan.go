@@ -24,7 +24,7 @@ func (t test) String() string { return t.pkg + " " + t.name }
 var marks = map[tier][]string{long: {"testtier.Long", "testtier.Asked"}, release: {"testtier.Release"}}
 
 // ownTags are the build tags that the scripts in .ci test with.
-var ownTags = []string{"aot", "race", "sqlite3_dotlk"}
+var ownTags = []string{"aot", "ego", "race", "sqlite3_dotlk"}
 
 var testName = regexp.MustCompile(`^Test($|[^a-z])`)
 
