@@ -88,6 +88,18 @@ func TestMayStopCountsThePreviousBoot(t *testing.T) {
 	}
 }
 
+// The node c has left, and the previous boot of e still votes. The three others are a quorum without either.
+func TestStoppedNodesDoNotWaitForEachOther(t *testing.T) {
+	t.Parallel()
+	view := departuresView("vvlvl")
+	view.Voters = append(view.Voters, api.ID{99})
+	for _, slot := range []string{"c", "e"} {
+		if stop, err := MayStop(view, slot, 1); err != nil || !stop.May {
+			t.Errorf("MayStop(%s) = %+v, %v; want a yes", slot, stop, err)
+		}
+	}
+}
+
 func TestStatusShowsStoppedNodes(t *testing.T) {
 	t.Parallel()
 	for nodes, want := range map[string][]string{

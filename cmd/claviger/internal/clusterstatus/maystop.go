@@ -185,7 +185,8 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	// A stopped node cannot be told from one that is joining. The latter may get its vote at any moment, and the quorum may
 	// depend on its previous boot until then.
 	votingMembers, _ := c.countVoters()
-	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && len(c.Voters) == votingMembers
+	mayNeedPreviousBoot := len(c.Voters) > votingMembers && others.healthy < quorum
+	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && !mayNeedPreviousBoot
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
