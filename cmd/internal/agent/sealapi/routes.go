@@ -28,6 +28,7 @@ type route struct {
 	hasName           bool // the path continues with /NAME
 	hasKey            bool // and then with /KEY?version=N
 	hasAdditionalData bool
+	hasChallenge      bool // and an audience
 	allowsGet         bool
 	maxBody           int64
 	mediaType         string // of the result
@@ -40,7 +41,7 @@ var routes = map[string]*route{
 	"outdated": {hasName: true, maxBody: MaxBlob, mediaType: jsonType, serve: (*Server).outdated},
 	"key":      {hasName: true, hasKey: true, mediaType: binaryType, serve: (*Server).key},
 	"ready":    {hasName: true, allowsGet: true, mediaType: jsonType, serve: (*Server).ready},
-	"token":    {maxBody: httpserver.Own, mediaType: "application/jwt", serve: (*Server).token},
+	"token":    {hasChallenge: true, maxBody: httpserver.Own, mediaType: "application/jwt", serve: (*Server).token},
 }
 
 // call has the arguments of one request.
@@ -50,6 +51,8 @@ type call struct {
 	key            string
 	version        uint64
 	additionalData []byte
+	audience       string
+	challenge      string
 	body           []byte
 }
 
@@ -75,8 +78,24 @@ func (rt *route) parse(r *http.Request, rest string) (_ *call, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if rt.hasChallenge {
+		c.audience, c.challenge, err = parseChallenge(r.Header)
+		if err != nil {
+			return nil, err
+		}
+	}
 	c.additionalData, err = rt.parseAdditionalData(r.Header.Values("Additional-Data"))
 	return c, err
+}
+
+// parseChallenge reads two headers. The challenge comes from a stranger, so it must not share the body with the data: a separator in it
+// would let that stranger choose the public key that the token binds.
+func parseChallenge(header http.Header) (audience, challenge string, err error) {
+	audiences, challenges := header.Values("Token-Audience"), header.Values("Token-Challenge")
+	if len(audiences) != 1 || len(challenges) != 1 {
+		return "", "", refusalf(codeBadRequest, "send the headers Token-Audience and Token-Challenge, each once")
+	}
+	return audiences[0], challenges[0], nil
 }
 
 // parseVersion refuses any other parameter, because the caller may believe that it has an effect.
@@ -151,18 +170,12 @@ func (s *Server) ready(ctx context.Context, c *call) ([]byte, error) {
 	return []byte("true"), c.keys.AwaitReady(ctx)
 }
 
-// token reads the audience and the challenge from the first two lines of the body. The rest is the data.
 func (s *Server) token(ctx context.Context, c *call) ([]byte, error) {
-	audience, rest, found := bytes.Cut(c.body, []byte("\n"))
-	if !found {
-		return nil, refusalf(codeBadRequest, "send the audience on the first line, the challenge on the second, and then any data")
-	}
-	challenge, data, _ := bytes.Cut(rest, []byte("\n"))
 	if !s.tokenCalls.TryAcquire(1) {
 		return nil, refusalf(codeBusy, "%d requests for a token are waiting already, and each needs a quote", maxTokenCalls)
 	}
 	defer s.tokenCalls.Release(1)
-	token, err := s.conn.Token(ctx, string(audience), string(challenge), data)
+	token, err := s.conn.Token(ctx, c.audience, c.challenge, c.body)
 	return []byte(token), err
 }
 

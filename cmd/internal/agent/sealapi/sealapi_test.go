@@ -27,12 +27,12 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-const (
-	plaintext = "two chairs"
-	forToken  = "shop.example\n0123456789abcdef"
-)
+const plaintext = "two chairs"
 
-var row7 = []string{"Additional-Data", base64.StdEncoding.EncodeToString([]byte("row 7"))}
+var (
+	row7     = []string{"Additional-Data", base64.StdEncoding.EncodeToString([]byte("row 7"))}
+	forToken = []string{"Token-Audience", "shop.example", "Token-Challenge", "0123456789abcdef"}
+)
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -124,7 +124,7 @@ func TestEveryOperationMatchesOpenAPI(t *testing.T) {
 	f.want(plaintext, "POST unseal/orders", blob, row7...)
 	f.want("false", "POST outdated/orders", blob)
 	f.want("", "POST unseal/orders", f.call("POST seal/orders", "", "Additional-Data", "-"), "Additional-Data", "")
-	f.call("POST token", forToken)
+	f.call("POST token", "", forToken...)
 
 	key := f.call("POST key/orders/db?version=1", "")
 	f.want(key, "POST key/orders/db?version=1", "")
@@ -148,13 +148,13 @@ func TestBadRequestsGetStableCodes(t *testing.T) {
 	foreign := startAgent(t, cluster.Guest("other", "1h")).call("POST seal/orders", plaintext, row7...)
 
 	f.want("401 unauthorized", "POST unseal/orders", blob, append(row7, "Authorization", "")...)
-	f.want("401 unauthorized", "POST token", forToken, "Authorization", "Bearer "+f.token+"A")
+	f.want("401 unauthorized", "POST token", "", append(forToken, "Authorization", "Bearer "+f.token+"A")...)
 	f.want("403 browser", "POST seal/orders", plaintext, append(row7, "Origin", "https://shop.example")...)
 	f.want("403 browser", "GET ready/orders", "", "Sec-Fetch-Site", "cross-site")
 	f.want("400 additional_data", "POST seal/orders", plaintext)
 	f.want("400 additional_data", "POST seal/orders", plaintext, "Additional_Data", row7[1])
 	f.want("400 additional_data", "POST seal/orders", plaintext, "Additional-Data", "row 7")
-	f.want("400 additional_data", "POST token", forToken, row7...)
+	f.want("400 additional_data", "POST token", "", append(forToken, row7...)...)
 	f.want("400 bad_request", "POST seal/orders?ad=row7", plaintext, row7...)
 	f.want("400 bad_request", "POST seal/Orders", plaintext, row7...)
 	f.want("400 bad_request", "POST seal/orders/key/db", plaintext, row7...)
@@ -163,11 +163,12 @@ func TestBadRequestsGetStableCodes(t *testing.T) {
 	f.want("400 bad_request", "POST key/orders/db?version=0", "")
 	f.want("400 bad_request", "POST key/orders/db?version=1&purpose=raw/16", "")
 	f.want("400 bad_request", "POST key/orders/?version=1", "")
-	f.want("400 bad_request", "POST token", "shop.example")
-	f.want("400 bad_request", "POST token", "shop.example\nshort")
-	f.want("400 bad_request", "POST token", "shop.example\r\n0123456789abcdef")
+	f.want("400 bad_request", "POST token", "shop.example\n0123456789abcdef")
+	f.want("400 bad_request", "POST token", "", append(forToken, "Token-Audience", "")...)
+	f.want("400 bad_request", "POST token", "", append(forToken, "Token-Challenge", "short")...)
+	f.want("400 bad_request", "POST token", "", append(forToken, "Token-Challenge", "0123456789abcdef\tanother-key")...)
 	f.want("404 not_found", "POST quote", "")
-	f.want("404 not_found", "POST token/orders", forToken)
+	f.want("404 not_found", "POST token/orders", "", forToken...)
 	f.want("405 method", "GET key/orders/db?version=1", "")
 	f.want("409 key_version", "POST key/orders/db?version=2", "")
 	f.want("413 too_large", "POST seal/orders", strings.Repeat("x", sealapi.MaxPlaintext+1), row7...)
@@ -311,7 +312,7 @@ func TestFloodOfTokenRequestsLeavesOtherWork(t *testing.T) {
 	outcomes := make(chan string, flood)
 	for range flood {
 		go func() {
-			response, body, err := f.send("POST token", forToken)
+			response, body, err := f.send("POST token", "", forToken...)
 			if err != nil {
 				outcomes <- err.Error()
 				return
