@@ -40,13 +40,20 @@ type Cluster struct {
 
 // NewCluster starts a Cluster, until the test ends.
 func NewCluster(t testing.TB) *Cluster {
-	c := &Cluster{t: t, disks: t.TempDir()}
+	disks := t.TempDir()
 	places, reservation, err := simcluster.ReservePlaces(slots)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { reservation.Close() })
-	c.nodes = Must(simcluster.StartAt(context.Background(), sim.NewWorld([32]byte{36}, time.Now), c.disks, slots, places, quiet))(t)
+	c := Adopt(t, Must(simcluster.StartAt(context.Background(), sim.NewWorld([32]byte{36}, time.Now), disks, slots, places, quiet))(t))
+	c.disks = disks
+	return c
+}
+
+// Adopt creates the team on running nodes, and stops them when the test ends. Such a Cluster cannot be recovered.
+func Adopt(t testing.TB, nodes *simcluster.Cluster) *Cluster {
+	c := &Cluster{t: t, nodes: nodes}
 	t.Cleanup(func() { c.nodes.Close() })
 	people := c.people()
 	for _, body := range []api.AdminBody{
@@ -80,6 +87,13 @@ func (c *Cluster) Guest(name, lifetime string) agent.Config {
 		AddHint: func(_ context.Context, err error) error { return err },
 	})
 	return agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, constraint)), Client: guest, Policy: constraint, Sealing: conn}
+}
+
+// Allow creates the policy acme/NAME for one build, and returns its constraint.
+func (c *Cluster) Allow(name string, build govern.Alternative) string {
+	d := document(name, "1h")
+	d.Allow = []govern.Alternative{build}
+	return policy.Governed(c.govern(c.people(), &govern.Statement{Kind: govern.Create, Document: d})).String()
 }
 
 func document(name, lifetime string) *govern.Document {
@@ -148,6 +162,13 @@ func (c *Cluster) Put(name, secret, value string) {
 	}
 	write.Signatures = governtest.Signatures([]byte(write.Statement), approver)
 	Must(people.WriteSecret(c.t.Context(), write))(c.t)
+}
+
+// Stop makes the cluster unreachable.
+func (c *Cluster) Stop() {
+	if err := c.nodes.Close(); err != nil {
+		c.t.Fatal(err)
+	}
 }
 
 // Recover stops the node, and recovers the cluster from its disk. The cluster then has a new epoch and a new CA.

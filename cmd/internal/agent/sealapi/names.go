@@ -9,19 +9,20 @@ import (
 // maxNames bounds the keys in memory, and the requests to the cluster, which each name polls.
 const maxNames = 32
 
-// names keeps the keys of the names that were used last.
+// names keeps the keys of the names that have succeeded last. So mistyped names replace each other, and not a name whose keys are
+// needed in an outage.
 type names struct {
 	conn *sealing.Connection
 
-	mu   sync.Mutex
-	open map[string]*openName
-	uses uint64 // counts the calls of use
+	mu        sync.Mutex
+	open      map[string]*openName
+	successes uint64
 }
 
 type openName struct {
-	keys    *sealing.Keys
-	calls   int    // in progress
-	lastUse uint64 // the value of names.uses
+	keys        *sealing.Keys
+	calls       int    // in progress
+	lastSuccess uint64 // the value of names.successes; zero if no call has succeeded
 }
 
 func newNames(conn *sealing.Connection) *names {
@@ -29,7 +30,7 @@ func newNames(conn *sealing.Connection) *names {
 }
 
 // use returns the keys of a name. They stay open until the caller calls done.
-func (n *names) use(name string) (_ *sealing.Keys, done func(), err error) {
+func (n *names) use(name string) (_ *sealing.Keys, done func(succeeded bool), err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	entry := n.open[name]
@@ -39,13 +40,15 @@ func (n *names) use(name string) (_ *sealing.Keys, done func(), err error) {
 			return nil, nil, err
 		}
 	}
-	n.uses++
-	entry.lastUse = n.uses
 	entry.calls++
-	return entry.keys, func() {
+	return entry.keys, func(succeeded bool) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		entry.calls--
+		if succeeded {
+			n.successes++
+			entry.lastSuccess = n.successes
+		}
 	}, nil
 }
 
@@ -69,7 +72,7 @@ func (n *names) add(name string) (*openName, error) {
 
 func (n *names) longestIdle() (oldest string, found bool) {
 	for name, entry := range n.open {
-		if entry.calls == 0 && (!found || entry.lastUse < n.open[oldest].lastUse) {
+		if entry.calls == 0 && (!found || entry.lastSuccess < n.open[oldest].lastSuccess) {
 			oldest = name
 			found = true
 		}

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
@@ -263,6 +264,39 @@ func TestOldNamesMakeRoom(t *testing.T) {
 		f.want("true", fmt.Sprint("GET ready/name", i), "")
 	}
 	f.want(plaintext, "POST unseal/orders", blob, row7...)
+}
+
+// In an outage, blobs keep opening, whatever other names are tried. With --offline, they stop after that time.
+func TestOutage(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	cluster := agenttest.NewCluster(t)
+	f := startAgent(t, cluster.Guest("shop", "1h"))
+	strictConfig := cluster.Guest("strict", "1h")
+	strictConfig.Sealing.Offline = time.Second
+	strict := startAgent(t, strictConfig)
+	blob := f.call("POST seal/orders", plaintext, row7...)
+	strictBlob := strict.call("POST seal/orders", plaintext, row7...)
+	cluster.Stop()
+
+	for i := range 40 {
+		f.want("422 foreign", fmt.Sprint("POST unseal/mistyped", i), blob, row7...)
+	}
+	f.await("503 unavailable", "GET ready/orders", "")
+	strict.await("503 unavailable", "POST unseal/orders", strictBlob, row7...)
+	f.want(plaintext, "POST unseal/orders", blob, row7...)
+}
+
+func TestUnrecordedRequestIsRefused(t *testing.T) {
+	t.Parallel()
+	cfg := agenttest.NewCluster(t).Guest("shop", "1h")
+	auditFile := filepath.Join(t.TempDir(), "audit")
+	cfg.Audit = agenttest.Must(agent.NewAuditFile(auditFile, cfg.Sealing.Log))(t)
+	f := startAgent(t, cfg)
+	blob := f.call("POST seal/orders", plaintext, row7...)
+	must(t, os.Remove(auditFile))
+	must(t, os.Mkdir(auditFile, 0o700))
+	f.want("503 not_recorded", "POST unseal/orders", blob, row7...)
 }
 
 // Two stalled clients reserve all memory for large bodies. Small requests go on, and a large one follows when the two have timed out.

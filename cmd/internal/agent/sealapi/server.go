@@ -86,14 +86,14 @@ func (s *Server) serve(ctx context.Context, r *http.Request, body *requestBody) 
 	if err != nil {
 		return nil, nil, err
 	}
+	done := func(bool) {}
 	if route.hasName {
-		keys, done, err := s.names.use(c.name)
+		c.keys, done, err = s.names.use(c.name)
 		if err != nil {
 			return nil, nil, err
 		}
-		defer done()
-		c.keys = keys
 	}
 	result, err := route.serve(s, ctx, c)
+	done(err == nil)
 	return route, result, err
 }
