@@ -4,6 +4,7 @@ package agentenv
 import (
 	"cmp"
 	"net/url"
+	"strings"
 )
 
 // The agent's own variables, and those that Vault's clients read.
@@ -15,8 +16,13 @@ const (
 )
 
 // Variables returns the variables to set for a program. The address is a URL, and getenv reads the program's other variables.
+// A program that has a Vault of its own keeps it, and that Vault never receives the agent's token.
 func Variables(address, token string, getenv func(string) string) map[string]string {
-	variables := map[string]string{Address: address, Token: token, VaultAddress: address, VaultToken: token}
+	variables := map[string]string{Address: address, Token: token}
+	if !namesOtherServer(getenv(VaultAddress), address) {
+		variables[VaultAddress] = address
+		variables[VaultToken] = token
+	}
 
 	// Python and curl send even requests for loopback to a configured proxy, which would then see the token and all plaintext.
 	proxy := cmp.Or(getenv("http_proxy"), getenv("HTTP_PROXY"), getenv("all_proxy"), getenv("ALL_PROXY"))
@@ -32,4 +38,9 @@ func Variables(address, token string, getenv func(string) string) map[string]str
 	variables["no_proxy"] = exempt
 	variables["NO_PROXY"] = exempt
 	return variables
+}
+
+func namesOtherServer(configured, agent string) bool {
+	configured = strings.Replace(strings.TrimSuffix(configured, "/"), "//localhost:", "//127.0.0.1:", 1)
+	return configured != "" && configured != agent
 }

@@ -19,3 +19,21 @@ func TestAgentIsExemptFromProxies(t *testing.T) {
 		}
 	}
 }
+
+func TestProgramKeepsItsOwnVault(t *testing.T) {
+	t.Parallel()
+	for configured, wantToken := range map[string]string{
+		"":                       "token",
+		"http://127.0.0.1:8200":  "token",
+		"http://localhost:8200/": "token",
+		"http://localhost:8300":  "",
+		"https://vault.example":  "",
+	} {
+		env := map[string]string{VaultAddress: configured}
+		got := Variables("http://127.0.0.1:8200", "token", func(name string) string { return env[name] })
+		_, setsAddress := got[VaultAddress]
+		if got[VaultToken] != wantToken || setsAddress != (wantToken != "") || got[Token] != "token" {
+			t.Errorf("with the Vault %q, the variables are %v", configured, got)
+		}
+	}
+}

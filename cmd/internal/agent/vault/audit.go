@@ -44,7 +44,8 @@ func (s *server) withAudit(next http.Handler) http.Handler {
 var (
 	keyConfigPath = regexp.MustCompile(`transit/keys/[^/]+/config$`)
 	// tokenInPath matches tokens of the agent and of Vault, which old clients put into paths such as auth/token/lookup/TOKEN.
-	tokenInPath = regexp.MustCompile(`(?s)^(auth/token/[^/]+/).+|` + regexp.QuoteMeta(tokenPrefix) + `[A-Z2-7]{26,}`)
+	tokenInPath = regexp.MustCompile(`(?s)^(auth/token/[^/]+/).+|(?:` +
+		regexp.QuoteMeta(vaultTokenPrefix) + `|` + regexp.QuoteMeta(sealingTokenPrefix) + `)[A-Z2-7]{26,}`)
 )
 
 // operations has Vault's name for each method.

@@ -37,9 +37,12 @@ func TestTokenFile(t *testing.T) {
 		return // guests run Linux
 	}
 	name := filepath.Join(t.TempDir(), "token")
-	first, err := loadOrCreateToken(name)
-	if again, _ := loadOrCreateToken(name); err != nil || again != first {
+	first, err := loadOrCreateToken(name, vaultTokenPrefix)
+	if again, _ := loadOrCreateToken(name, vaultTokenPrefix); err != nil || again != first {
 		t.Fatalf("a restart changes the token: %v", err)
+	}
+	if _, err := loadOrCreateToken(name, sealingTokenPrefix); err == nil {
+		t.Error("the token for Vault's API is taken as the token for sealing")
 	}
 	for what, plant := range map[string]func(string) error{
 		"a link":          func(to string) error { return os.Symlink(name, to) },
@@ -53,7 +56,7 @@ func TestTokenFile(t *testing.T) {
 		if err := plant(planted); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := loadOrCreateToken(planted); err == nil {
+		if _, err := loadOrCreateToken(planted, vaultTokenPrefix); err == nil {
 			t.Errorf("%s is taken as the token", what)
 		}
 	}

@@ -72,10 +72,10 @@ func (l *listener) open() (err error) {
 		return fmt.Errorf("%s: %w", l.flag, err)
 	}
 	if l.tokenFile == "" {
-		l.token = newToken()
+		l.token = l.tokenPrefix() + rand.Text()
 		return nil
 	}
-	l.token, err = loadOrCreateToken(l.tokenFile)
+	l.token, err = loadOrCreateToken(l.tokenFile, l.tokenPrefix())
 	if err != nil {
 		return fmt.Errorf("%s: %w", l.tokenFlag, err)
 	}
@@ -117,18 +117,25 @@ func (l *listener) logAddress(log *slog.Logger) {
 	}
 }
 
-const tokenPrefix = "claviger."
+const (
+	vaultTokenPrefix   = "claviger."
+	sealingTokenPrefix = "claviger-sealing."
+)
 
-var tokenForm = regexp.MustCompile(`^` + regexp.QuoteMeta(tokenPrefix) + `[A-Z2-7]{26,}$`) // the prefix, followed by the base32 of rand.Text
-
-func newToken() string { return tokenPrefix + rand.Text() }
+// tokenPrefix differs between the listeners, so that a token that was handed out for Vault's API never becomes one for sealing.
+func (l *listener) tokenPrefix() string {
+	if l.seals {
+		return sealingTokenPrefix
+	}
+	return vaultTokenPrefix
+}
 
 // loadOrCreateToken returns the token in a file, or creates the file with a new token. It reuses the previous run's token,
 // because programs that keep running during a restart of the agent still use it.
-func loadOrCreateToken(name string) (string, error) {
+func loadOrCreateToken(name, prefix string) (string, error) {
 	info, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		token := newToken()
+		token := prefix + rand.Text()
 		return token, durable.Create(name, []byte(token), 0o600)
 	}
 	if err != nil {
@@ -141,8 +148,9 @@ func loadOrCreateToken(name string) (string, error) {
 	if err != nil {
 		return string(token), err
 	}
+	tokenForm := regexp.MustCompile(`^` + regexp.QuoteMeta(prefix) + `[A-Z2-7]{26,}$`) // rand.Text returns base32
 	if !tokenForm.Match(token) {
-		return string(token), fmt.Errorf("%s does not contain an agent token: remove it, or name another file", name)
+		return string(token), fmt.Errorf("%s does not contain an agent token for this flag: remove it, or name another file", name)
 	}
 	return string(token), nil
 }

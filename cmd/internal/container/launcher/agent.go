@@ -36,19 +36,11 @@ func (l *launch) waitForAgent(ctx context.Context) error {
 
 func (l *launch) agentAddress() string { return fmt.Sprint("127.0.0.1:", l.service.AgentPort) }
 
-// addAgentVariables tells the service where its agent is. A service that has a Vault of its own keeps it, and that Vault never
-// receives the agent's token.
+// addAgentVariables tells the service where its agent is.
 func (l *launch) addAgentVariables(env map[string]string) {
-	if l.service.AgentPort == 0 {
-		return
+	if l.service.AgentPort != 0 {
+		maps.Copy(env, agentenv.Variables("http://"+l.agentAddress(), l.agentToken, func(name string) string { return env[name] }))
 	}
-	address := "http://" + l.agentAddress()
-	added := agentenv.Variables(address, l.agentToken, func(name string) string { return env[name] })
-	if own := env[agentenv.VaultAddress]; own != "" && own != address {
-		delete(added, agentenv.VaultAddress)
-		delete(added, agentenv.VaultToken)
-	}
-	maps.Copy(env, added)
 }
 
 // startAgentRelay listens in the network namespace of the calling thread, until the process ends. Only the container has that
