@@ -3,7 +3,10 @@
 package guest
 
 import (
+	"errors"
 	"net"
+	"os"
+	"path/filepath"
 	"runtime"
 	"testing"
 
@@ -36,5 +39,19 @@ func TestLoopbackIsBroughtUp(t *testing.T) {
 	}
 	if err := connect(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestQuoteDeviceIsReservedForRoot(t *testing.T) {
+	t.Parallel()
+	device := filepath.Join(t.TempDir(), "nsm")
+	if err := reserveForRoot(device); err != nil {
+		t.Errorf("on a platform without the device: %v", err)
+	}
+	if err := errors.Join(os.WriteFile(device, nil, 0o666), os.Chmod(device, 0o666), reserveForRoot(device)); err != nil {
+		t.Fatal(err)
+	}
+	if mode := must(os.Stat(device))(t).Mode(); mode != 0o600 {
+		t.Errorf("the device has the mode %v", mode)
 	}
 }

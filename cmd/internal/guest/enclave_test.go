@@ -12,11 +12,15 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -24,6 +28,7 @@ import (
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/fakenitro"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 func must[T any](value T, err error) func(*testing.T) T {
@@ -36,34 +41,101 @@ func must[T any](value T, err error) func(*testing.T) T {
 	}
 }
 
-// The agent runs its code for real hardware, with a fake /dev/nsm and a fake parent.
+// nitroSite is a cluster, and the configuration of the enclaves that reach it through a fake parent.
+type nitroSite struct {
+	t         *testing.T
+	world     *sim.World
+	cluster   *simcluster.Cluster
+	dir       string
+	forwarded atomic.Int32 // connections
+}
+
+const firstVsockPort = 8001
+
+func newNitroSite(t *testing.T) *nitroSite {
+	s := &nitroSite{t: t, world: sim.NewWorld([32]byte{1}, nil), dir: t.TempDir()}
+	s.cluster = must(simcluster.StartOnAWS(t.Context(), s.world, t.TempDir(), simcluster.Slots, slog.New(slog.DiscardHandler)))(t)
+	t.Cleanup(func() { s.cluster.Close() })
+	if err := s.cluster.File().Create(filepath.Join(s.dir, "cluster.json")); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// writeConfig writes guest.yaml, which begins with the given lines.
+func (s *nitroSite) writeConfig(config string) {
+	config += "vsock:\n"
+	for i, node := range s.cluster.Endpoints() {
+		config += fmt.Sprintf("  %s: %d\n", node, firstVsockPort+i)
+	}
+	if err := os.WriteFile(filepath.Join(s.dir, "guest.yaml"), []byte(config), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// launch returns the code for real hardware, with a fake /dev/nsm.
+func (s *nitroSite) launch(machine, image string) *Hardware {
+	signer := must(must(s.world.Machine(machine))(s.t).Launch(sim.Image{Kind: enclave.Nitro, Name: image}))(s.t)
+	nodes := s.cluster.Endpoints()
+	parent := func(ctx context.Context, port uint32) (net.Conn, error) {
+		s.forwarded.Add(1)
+		return new(net.Dialer).DialContext(ctx, "tcp", nodes[port-firstVsockPort])
+	}
+	return &Hardware{Machine: platform.Options{Root: s.world.Root(), Kernel: fakenitro.Enclave(signer)}, Parent: parent}
+}
+
+// The entry point is that of the guide, with curl as the program.
+func TestEntryPointOfTheNitroGuide(t *testing.T) {
+	testtier.Long(t)
+	if _, err := exec.LookPath("curl"); err != nil {
+		t.Skip("curl is not installed")
+	}
+	s := newNitroSite(t)
+	pcr := func(n int) string {
+		return fmt.Sprintf("%x", sim.Image{Kind: enclave.Nitro, Name: "orders"}.NitroPCR(n))
+	}
+	build := govern.Alternative{Nitro: &govern.Nitro{PCR0: pcr(0), PCR1: pcr(1), PCR2: pcr(2)}}
+	s.writeConfig("policy: " + agenttest.Adopt(t, s.cluster).Allow("orders", build) + "\n")
+
+	var entryPoint []string
+	guide := must(os.ReadFile("../../../docs/how-to/nitro.md"))(t)
+	if err := json.Unmarshal(regexp.MustCompile(`\nCMD (.*)`).FindSubmatch(guide)[1], &entryPoint); err != nil {
+		t.Fatal(err)
+	}
+	flags := entryPoint[slices.Index(entryPoint, "agent")+1 : slices.Index(entryPoint, "--")]
+	if os.Geteuid() != 0 {
+		flags = flags[:slices.Index(flags, "--user")]
+	}
+	shared := must(os.MkdirTemp("", "parent"))(t) // the program's user cannot enter t.TempDir
+	defer os.RemoveAll(shared)
+	if err := os.Chmod(shared, 0o777); err != nil {
+		t.Fatal(err)
+	}
+	boot := func(machine, image, script string) int {
+		const call = `cd "$0"; call() { curl -sSf -H "Authorization: Bearer $CLAVIGER_AGENT_TOKEN" -H 'Additional-Data: -' --data-binary @- $CLAVIGER_AGENT/v1/claviger/$1; }; `
+		streams := &cli.Streams{Out: io.Discard, Err: t.Output(), Env: []string{"PATH=" + os.Getenv("PATH")}}
+		args := slices.Concat(flags, []string{"--config", filepath.Join(s.dir, "guest.yaml"), "--", "sh", "-ec", call + script, shared})
+		hardware := s.launch(machine, image)
+		return cli.Run(t.Context(), AgentCommand(streams, func() Source { return hardware }), streams, args)
+	}
+	const unseal = `[ "$(call unseal/orders <blob)" = chairs ]`
+	if boot("first", "orders", "echo chairs | call seal/orders >blob") != 0 || boot("second", "orders", unseal) != 0 {
+		t.Error("the blob does not open on another parent")
+	}
+	if boot("first", "other", "true") == 0 {
+		t.Error("the program of another image has started")
+	}
+}
+
 func TestAgentInAnEnclave(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	world, dir := sim.NewWorld([32]byte{1}, nil), t.TempDir()
-	cluster := must(simcluster.StartOnAWS(t.Context(), world, t.TempDir(), simcluster.Slots, slog.New(slog.DiscardHandler)))(t)
-	defer cluster.Close()
-	if err := cluster.File().Create(filepath.Join(dir, "cluster.json")); err != nil {
-		t.Fatal(err)
-	}
-	const firstPort = 8001
-	nodes, config := cluster.Endpoints(), "vsock:\n"
-	for i, node := range nodes {
-		config += fmt.Sprintf("  %s: %d\n", node, firstPort+i)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "guest.yaml"), []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	var forwarded atomic.Int32
-	parent := func(ctx context.Context, port uint32) (net.Conn, error) {
-		forwarded.Add(1)
-		return new(net.Dialer).DialContext(ctx, "tcp", nodes[port-firstPort])
-	}
+	s := newNitroSite(t)
+	s.writeConfig("")
 	boot := func(machine, image, path, body string) string {
-		signer := must(must(world.Machine(machine))(t).Launch(sim.Image{Kind: enclave.Nitro, Name: image}))(t)
-		forwarded.Store(0)
-		answer := askAgent(t, &Hardware{Machine: platform.Options{Root: world.Root(), Kernel: fakenitro.Enclave(signer)}, Parent: parent}, dir, path, body)
-		if forwarded.Load() == 0 {
+		s.forwarded.Store(0)
+		answer := askAgent(t, s.launch(machine, image), s.dir, path, body)
+		if s.forwarded.Load() == 0 {
 			t.Error("the agent did not connect through the parent instance")
 		}
 		return answer
