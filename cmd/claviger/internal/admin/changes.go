@@ -63,15 +63,22 @@ func Replace(which string, d *govern.Document, after api.ID) Change {
 
 // Allow adds a build to the policy with the given name or id.
 func Allow(which string, build govern.Alternative) Change {
-	return allowChosen(which, func(*govern.Document) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
+	return allowChosen(which, func([]govern.Event) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
 }
 
 // AllowWithStatuses is like Allow, but accepts only machines with one of the given TCB statuses. It refuses a policy whose entries for
 // that platform have another requirement, because they would keep accepting other machines, or the new entry would drop a limit of theirs.
-func AllowWithStatuses(which string, build govern.Alternative, statuses []string) Change {
-	build.TCB = &govern.TCB{Accept: statuses}
-	return allowChosen(which, func(current *govern.Document) ([]govern.Alternative, error) {
-		for _, entry := range current.Allow {
+// The other limits that Allow would inherit, such as max_age, are kept.
+func AllowWithStatuses(which string, measured govern.Alternative, statuses []string) Change {
+	return allowChosen(which, func(history []govern.Event) ([]govern.Alternative, error) {
+		var tcb govern.TCB
+		if inherited := withSharedRequirements(measured, history).TCB; inherited != nil {
+			tcb = *inherited
+		}
+		tcb.Accept = statuses
+		build := measured
+		build.TCB = &tcb
+		for _, entry := range govern.InForce(history).Allow {
 			likeEntry := build
 			likeEntry.TCB = entry.TCB
 			if buildmatch.KindOf(entry) == buildmatch.KindOf(build) && !access.SameEntry(likeEntry, build) {
@@ -85,8 +92,8 @@ func AllowWithStatuses(which string, build govern.Alternative, statuses []string
 
 // AllowFirmware adds the entries that extend returns, given the policy's entries that could run on Google's firmware.
 func AllowFirmware(which string, extend func([]firmware.Entry) ([]firmware.Entry, error)) Change {
-	return allowChosen(which, func(current *govern.Document) ([]govern.Alternative, error) {
-		added, err := extend(firmwareEntries(current))
+	return allowChosen(which, func(history []govern.Event) ([]govern.Alternative, error) {
+		added, err := extend(firmwareEntries(govern.InForce(history)))
 		if errors.Is(err, firmware.ErrNothingNew) {
 			return nil, nil
 		}
@@ -97,14 +104,14 @@ func AllowFirmware(which string, extend func([]firmware.Entry) ([]firmware.Entry
 	})
 }
 
-func allowChosen(which string, choose func(current *govern.Document) ([]govern.Alternative, error)) Change {
+func allowChosen(which string, choose func(history []govern.Event) ([]govern.Alternative, error)) Change {
 	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
 			return nil, err
 		}
 		d := *govern.InForce(events)
-		builds, err := choose(&d)
+		builds, err := choose(events)
 		if err != nil {
 			return nil, err
 		}

@@ -71,6 +71,19 @@ func TestAllowSetsTheFirstFirmwareRequirement(t *testing.T) {
 	})
 }
 
+func TestAcceptTCBKeepsTheLimitsOfARevokedBuild(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		strict := "    tcb: {accept: [UpToDate, SWHardeningNeeded], advisories: [INTEL-SA-00615], max_age: P30D}\n"
+		s.writeFile("policies/shop.yaml", policyText("shop", "old")+strict)
+		s.expectExit(0, applyFolder+bothKeys)
+		allowNew := "policy allow acme/shop " + buildOf("new") + " --accept-tcb UpToDate,SWHardeningNeeded"
+		s.expectExit(0, allowNew, "INTEL-SA-00615", "P30D")
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		s.expectExit(0, allowNew, "INTEL-SA-00615", "P30D")
+	})
+}
+
 func TestRemovedApproverIsStillAWriter(t *testing.T) {
 	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
