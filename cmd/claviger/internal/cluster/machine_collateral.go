@@ -146,7 +146,7 @@ func fetchCollateral(ctx context.Context, service platform.Collateral, r pcs.Req
 // collateralAdvice says how to verify a machine that cannot reach its vendor.
 func collateralAdvice(r pcs.Request, dir string) string {
 	vendor := "Intel"
-	setting := "your PCCS as settings.collateral.url in cluster.yaml, or with --pccs if there is no such file yet"
+	setting := "your PCCS as settings.collateral.url in cluster.yaml, or with --pccs if this command has that flag"
 	family := fmt.Sprintf("--fmspc %x --ca %s", r.FMSPC, r.CA)
 	if r.TEE == attest.SNP {
 		vendor = "AMD"

@@ -4,6 +4,9 @@ import (
 	"encoding/binary"
 	"encoding/pem"
 	"errors"
+	"fmt"
+	"net"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"strings"
@@ -14,6 +17,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -23,6 +27,7 @@ import (
 type pccsSite struct {
 	*setupFixture
 	world *sim.World
+	tee   enclave.TEE
 	url   string
 	quote []byte
 	init  string // the command that writes the folder production
@@ -49,9 +54,9 @@ func newPCCSSite(t *testing.T) *pccsSite {
 
 	machine, err := s.world.Machine("a")
 	check(err)
-	tee, err := machine.Launch(sim.Image{Kind: enclave.SGX, Name: "node", Signer: "acme", Version: "1"})
+	s.tee, err = machine.Launch(sim.Image{Kind: enclave.SGX, Name: "node", Signer: "acme", Version: "1"})
 	check(err)
-	s.quote, err = tee.Quote(t.Context(), [enclave.ReportDataSize]byte{})
+	s.quote, err = s.tee.Quote(t.Context(), [enclave.ReportDataSize]byte{})
 	check(err)
 	s.init = "init @production --operator @alice.txt --node kds-a.example --constraint C:" + strings.Repeat("a1", 32)
 	return s
@@ -97,6 +102,33 @@ func TestNewMachineIsVerifiedThroughThePCCS(t *testing.T) {
 	}
 	if err := s.findCollateral(folder); err != nil {
 		t.Errorf("with only the node's own files: %v", err)
+	}
+}
+
+func TestReportVerifiesANewMachineThroughThePCCS(t *testing.T) {
+	t.Parallel()
+	s := newPCCSSite(t)
+	var node *httptest.Server
+	node = httptest.NewUnstartedServer(manage.Route(func(_ http.ResponseWriter, r *http.Request) (any, error) {
+		if r.URL.Path != manageapi.EvidencePath {
+			return manageapi.Status{State: manageapi.Waiting}, nil
+		}
+		quote, err := s.tee.Quote(r.Context(), manageapi.ReportData(node.Certificate()))
+		return manageapi.Evidence{Quote: quote, Simulated: true}, err
+	}))
+	node.StartTLS()
+	defer node.Close()
+
+	port := node.Listener.Addr().(*net.TCPAddr).Port - apiAbove
+	args := []string{"report", "--sim", s.pathOf("world.json"), "--node", fmt.Sprint("127.0.0.1:", port)}
+	withPCCS := []string{"--pccs", s.url, "--pccs-ca", s.pathOf("pccs.pem")}
+	for _, flags := range [][]string{nil, withPCCS} {
+		var out strings.Builder
+		clitest.Program(ReportCommand)(t.Context(), append(args, flags...), nil, strings.NewReader(""), &out, &out)
+		isRefused := strings.Contains(out.String(), "its evidence is refused")
+		if isRefused != (flags == nil) || !strings.Contains(out.String(), "it is not serving") {
+			t.Errorf("with the flags %q, the evidence is refused: %t\n%s", flags, isRefused, &out)
+		}
 	}
 }
 

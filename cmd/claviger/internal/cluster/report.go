@@ -59,6 +59,7 @@ type reportFlags struct {
 	cluster                connect.Flags
 	nodes                  []string
 	expectedFile, setupKey string
+	pccs                   pccsFlags
 }
 
 // ReportCommand returns 'claviger report'.
@@ -94,6 +95,7 @@ to 1.`,
 	cmd.Flags().StringVar(&f.expectedFile, "expected", "", "`file` with the output of 'claviger measure --json'")
 	cmd.Flags().StringVar(&f.setupKey, "management-key", "",
 		"`file` with a management key, such as setup.key in the cluster's folder; the report then has each node's last error and log lines")
+	f.pccs.register(cmd, "`URL` of a PCCS, for nodes that are not serving and cannot reach Intel")
 	cli.OldSpelling(cmd.Flags(), "setup-key", "management-key")
 	return cmd
 }
@@ -244,7 +246,7 @@ func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey
 	}
 
 	n.Door = &status
-	flags := setupFlags{Sim: f.cluster.Sim, Timeout: f.cluster.Timeout}
+	flags := setupFlags{Sim: f.cluster.Sim, Timeout: f.cluster.Timeout, pccs: f.pccs}
 	view, err := flags.AttestMachine(ctx, f.cluster.Streams, c, WithoutKernelHashes, nil)
 	if view != nil {
 		n.Evidence = view.Evidence
