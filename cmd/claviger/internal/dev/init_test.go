@@ -3,7 +3,6 @@ package dev
 import (
 	"encoding/json"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -104,13 +103,8 @@ func TestNewAppHasAReproducibleEnclave(t *testing.T) {
 		t.Error("the enclave has no TLS roots, so it cannot fetch collateral")
 	}
 
-	builds := regexp.MustCompile(`ego-go build .*`).FindAllString(project["README.md"], -1)
-	if len(builds) == 0 {
-		t.Error("README.md has no build with EGo")
-	}
-	for _, build := range builds {
-		if !strings.Contains(build, " -trimpath -buildvcs=false ") {
-			t.Errorf("this build of README.md depends on its folder: %s", build)
-		}
+	// A build by hand gives an MRENCLAVE that depends on how it was typed.
+	if readme := project["README.md"]; !strings.Contains(readme, "/deploy/ego/build .\n") || strings.Contains(readme, "ego sign\n") {
+		t.Errorf("README.md does not build with the script:\n%s", readme)
 	}
 }
