@@ -101,6 +101,17 @@ PATH=/nonexistent
 	}
 }
 
+// A reader who has restored the wrong backup tries another. With one suffix, rsync would then overwrite the only copy of the live disk.
+func TestTDXGuideKeepsTheLiveDiskAfterTwoRestores(t *testing.T) {
+	testtier.Long(t)
+	const standIn = `rsync() { [[ $* =~ --backup\ --suffix\ ([^ ]+) ]] && echo "${BASH_REMATCH[1]}"; }
+SERVER=server
+`
+	putDisk := regexp.MustCompile(`(?m)^put_disk\(\).*\n`).FindString(repo.ReadFile(t, "docs/how-to/tdx.md"))
+	u := &userShell{t: t, dir: t.TempDir()}
+	u.runUncounted(standIn+putDisk+"{ put_disk monday.raw 20; put_disk tuesday.raw 20; } | sort -u | wc -l", `^2$`)
+}
+
 // followTDXGuide runs a page in one shell, and then the revocation that its update has printed. The policy must then allow the second
 // build, and no longer the first.
 func followTDXGuide(t *testing.T, page string) *userShell {
