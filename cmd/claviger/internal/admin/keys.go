@@ -99,6 +99,10 @@ func Retire(which string, counter uint64, gone []string, loseDataUnsafe bool) Ch
 		if counter <= st.policy.Retired {
 			return st.alreadySo("the versions up to %d are already retired", st.policy.Retired)
 		}
+		if slices.ContainsFunc(gone, func(h string) bool { return strings.HasPrefix(h, api.HolderDisk+":") }) {
+			st.remarks = append(st.remarks, "a running guest may still use a disk that you declare gone: "+
+				"the cluster notices that only after the version has been disabled for more than a day")
+		}
 		if counter <= st.policy.Disabled {
 			return nil
 		}
