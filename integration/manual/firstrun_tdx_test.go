@@ -112,6 +112,18 @@ SERVER=server
 	u.runUncounted(standIn+putDisk+"{ put_disk monday.raw 20; put_disk tuesday.raw 20; } | sort -u | wc -l", `^2$`)
 }
 
+// After a restore, the old disk still exists. An update that attached it would silently undo the restore, and a backup would copy old data.
+func TestGoogleGuideStaysOnTheRestoredDisk(t *testing.T) {
+	testtier.Long(t)
+	const standIns = `command_not_found_handle() { echo "$*"; }
+PATH=/nonexistent DISK=notes-data NOTES=address A=a B=b C=c
+`
+	page := repo.ReadFile(t, "docs/how-to/google.md")
+	steps := markdowntest.Script(regexp.MustCompile("(?s)## 6\\. .*## 8\\. ").FindString(page))
+	u := &userShell{t: t, dir: t.TempDir()}
+	u.runUncounted(standIns+"{\n"+steps+"} >/dev/null\n"+steps, `(?s)--disk name=notes-restored,.*--source-disk notes-restored `)
+}
+
 // followTDXGuide runs a page in one shell, and then the revocation that its update has printed. The policy must then allow the second
 // build, and no longer the first.
 func followTDXGuide(t *testing.T, page string) *userShell {
