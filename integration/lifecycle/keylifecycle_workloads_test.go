@@ -64,6 +64,7 @@ var withoutColumn = map[string]string{
 	"cmd/internal/fnd":                                 "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
 	"cmd/internal/agent":                               "it keeps no data; vault.TestKeyLifecycle has its rotation, retirement and recoveries",
+	"cmd/internal/agent/sealapi":                       "it serves internal/sealing, which has a column",
 	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
 	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",
