@@ -74,8 +74,8 @@ func (c *composeSite) rehearseAndRetire(live *machine) {
 		c.t.Fatalf("the copy and the live disk share the holder %s", liveHolder)
 	}
 
-	// The others are the copy, the holder of release 0.11.0, and that of the boot with a second network card.
-	holders := regexp.MustCompile(`disk:[^\s,]+`).FindAllString(c.runAsUser(c.retirementCommand("inventory")), -1)
+	// The others are the copy, the holder of release 0.11.0, that of the boot with a second network card, and the sealed file.
+	holders := regexp.MustCompile(`(disk|program):[^\s,]+`).FindAllString(c.runAsUser(c.retirementCommand("inventory")), -1)
 	others := slices.DeleteFunc(holders, func(holder string) bool { return holder == liveHolder })
 	retire := c.retirementCommand("retire", others...)
 	mustFind(c.t, c.runAsUser("! "+retire), `(still needed by `+regexp.QuoteMeta(liveHolder)+` \(version 2\)\.)`)
