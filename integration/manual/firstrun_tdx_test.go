@@ -119,7 +119,7 @@ func TestGoogleGuideStaysOnTheRestoredDisk(t *testing.T) {
 PATH=/nonexistent DISK=notes-data NOTES=address A=a B=b C=c
 `
 	page := repo.ReadFile(t, "docs/how-to/google.md")
-	steps := markdowntest.Script(regexp.MustCompile("(?s)## 6\\. .*## 8\\. ").FindString(page))
+	steps := markdowntest.Script(regexp.MustCompile(`(?s)## 6\. .*## 8\. `).FindString(page))
 	u := &userShell{t: t, dir: t.TempDir()}
 	u.runUncounted(standIns+"{\n"+steps+"} >/dev/null\n"+steps, `(?s)--disk name=notes-restored,.*--source-disk notes-restored `)
 }
