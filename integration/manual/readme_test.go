@@ -16,7 +16,6 @@ const defaultAdminAPIAddress = "127.0.0.1:7420"
 
 var (
 	shellPrompt      = regexp.MustCompile(`(?m)^\$ `)
-	definesFunction  = regexp.MustCompile(`^\w+\(\) \{`)
 	demoStepDuration = regexp.MustCompile(`(?m) +[0-9.]+ s$`)
 )
 
@@ -25,7 +24,7 @@ var (
 func TestReadme(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	shelltest.NeedPrograms(t, "curl", "jq")
+	shelltest.NeedPrograms(t, "curl", "jq", "python3")
 	bin := t.TempDir()
 	r := newPageReader(t, append(readerEnvironment(bin), "GOBIN="+bin))
 	r.dir = harness.Checkout()
@@ -44,6 +43,8 @@ func TestReadme(t *testing.T) {
 				t.Errorf("the demo: %v", err)
 			}
 		case block.Language == "go": // checked below, once the program has been generated
+		case block.Language == "python":
+			runUnderAgent(r, block.Text)
 		case block.Language == "console" && strings.Contains(block.Text, "--cluster lab"):
 			runOnTutorialCluster(r, block.Text)
 		case block.Language == "console":
@@ -81,6 +82,15 @@ func runReadmeSetup(r *pageReader, block string) (output string) {
 	return output
 }
 
+// runUnderAgent runs Python code that calls the tutorial's function agent, and leaves what it has unsealed in the variable data.
+func runUnderAgent(r *pageReader, code string) {
+	r.t.Helper()
+	definition, _, _ := strings.Cut(markdowntest.First(r.t, repo.ReadFile(r.t, languagesTutorial), "python"), "\nfile = ")
+	r.writeFile("app.py", []byte(definition+code+"print(data)\n"))
+	r.runCommand("claviger init guest shop")
+	r.runCommand("claviger agent --machine m1 --image shop --policy dev/shop -- python3 app.py", "^b'two chairs'$")
+}
+
 // runOnDevCluster runs a console block in the folder of 'claviger dev'.
 func runOnDevCluster(r *pageReader, block string) {
 	r.t.Helper()
@@ -90,8 +100,6 @@ func runOnDevCluster(r *pageReader, block string) {
 		command, shown, _ := strings.Cut(example, "\n")
 		command = shellComment.ReplaceAllString(command, "")
 		switch {
-		case definesFunction.MatchString(command):
-			r.variables += command + "\n"
 		case strings.HasPrefix(command, "claviger api "):
 			r.runCommand("claviger api --help", regexp.QuoteMeta(`(default "`+defaultAdminAPIAddress+`")`))
 			r.startServer(command+" --listen "+apiAddress, "Interrupt to stop")
@@ -123,7 +131,7 @@ func runOnTutorialCluster(r *pageReader, block string) {
 	script += "kill -9 $(jobs -p); wait\n"
 	out := shelltest.RunWithEnv(r.t, r.env, r.t.TempDir(), script)
 	if err := compareOutput(allowOtherLines(shown), out, r.values); err != nil {
-		r.t.Errorf("the loss of a node: %v", err)
+		r.t.Errorf("the maintenance wave: %v", err)
 	}
 }
 
