@@ -88,8 +88,8 @@ func (rt *route) parse(r *http.Request, rest string) (_ *call, err error) {
 	return c, err
 }
 
-// parseChallenge reads two headers. The challenge comes from a stranger, so it must not share the body with the data: a separator in it
-// would let that stranger choose the public key that the token binds.
+// parseChallenge reads two headers. The challenge comes from an unauthenticated client, so it must not share the body with the data:
+// a separator in it would let that client choose the public key that the token binds.
 func parseChallenge(header http.Header) (audience, challenge string, err error) {
 	audiences, challenges := header.Values("Token-Audience"), header.Values("Token-Challenge")
 	if len(audiences) != 1 || len(challenges) != 1 {
