@@ -172,7 +172,7 @@ func BenchmarkFrames(b *testing.B) {
 	b.ReportMetric(testing.AllocsPerRun(100, func() { _ = echo(framed)() }), "frames-allocs")
 }
 
-// BenchmarkIdleConnections measures the heap and the stack that a host keeps for a connection after one refused call. docs/reference/benchmarks.md has the result.
+// BenchmarkIdleConnections measures the heap and the stack that a host keeps for a connection after one refused call.
 func BenchmarkIdleConnections(b *testing.B) {
 	const idle = 2000
 	inUse := func() float64 {

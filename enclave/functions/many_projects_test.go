@@ -265,8 +265,8 @@ func TestTableQuotaFreedOnAnotherHost(t *testing.T) {
 var deployedProjects = flag.Int("projects.deployed", 200, "how many projects BenchmarkHundredThousandProjects really deploys, from 200 to 100000")
 
 // BenchmarkHundredThousandProjects prints what a host in PostgreSQL costs beside 100,000 projects of which ten are busy. Some are deployed, and the
-// others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. docs/reference/benchmarks.md has the command that
-// deploys all.
+// others are entries of the hosts' store: that is all that a host sees of a project that nobody uses. To deploy them all, add
+// -timeout 2h -args -projects.deployed=100000.
 func BenchmarkHundredThousandProjects(t *testing.B) {
 	url, schema := postgrestest.Schema(t)
 	table, err := postgres.Open(t.Context(), postgres.Config{URL: url, Schema: schema})

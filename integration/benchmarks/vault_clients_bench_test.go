@@ -31,7 +31,7 @@ const warmUpReleases = 80
 
 // BenchmarkClientsBesideVault measures key releases as workloads see them. Each client is a separate kds/client that opens the
 // cluster file, asks for a policy's key, and verifies the receipt. The single client starts at a follower. Vault gets raw requests
-// for data keys, first at its leader and then across its nodes. docs/reference/benchmarks.md explains the metrics.
+// for data keys, first at its leader and then across its nodes. docs/reference/benchmarks.md has the results.
 //
 //	go test ./integration/benchmarks -run - -bench ClientsBesideVault -benchtime 5x
 func BenchmarkClientsBesideVault(b *testing.B) {

@@ -384,7 +384,7 @@ func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 }
 
 // BenchmarkHostAmongStrangers measures the resident memory of a new function host, before and during a flood of 2,000 unauthenticated
-// connections. docs/reference/benchmarks.md has the result.
+// connections.
 func BenchmarkHostAmongStrangers(b *testing.B) {
 	for _, kind := range []struct {
 		name  string
