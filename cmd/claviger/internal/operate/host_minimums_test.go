@@ -90,23 +90,44 @@ func TestRevocationWithoutTheClusterKeepsTheMinimums(t *testing.T) {
 	revoke("dave")
 }
 
-func TestRestoreLocksNoFunctionHostOut(t *testing.T) {
-	testtier.Long(t)
-	t.Parallel()
-	l := newCluster(t, "a")
-	host := l.addFunctionHost("fn")
+// newClusterAheadOfItsSnapshot returns a deployment whose function host has, on its disk, a minimum that monday.zip does not reach.
+func newClusterAheadOfItsSnapshot(t *testing.T) (l *deployment, host *vm) {
+	l = newCluster(t, "a")
+	host = l.addFunctionHost("fn")
 	l.wantOutput(0, "start function host fn", apply)
 	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	l.wantOutput(0, "accepted", changeNodePolicy+" --renew")
 	l.wantOutput(0, "send cluster.json to function host fn", apply)
 	host.wantMinimums(1, 2)
+	return l, host
+}
+
+func TestRestoreLocksNoFunctionHostOut(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l, host := newClusterAheadOfItsSnapshot(t)
+	host.bootDaemon().awaitConstraint() // it now requires the node policy that the restore loses
 
 	l.replaceMachines("a")
-	host.bootDaemon() // it now requires the node policy that the restore loses
 	l.wantOutput(0, "fn has started with an earlier cluster file", restoreOf("monday.zip")+asAlice+asBob)
 	host.wantMinimums(2, 1)
 	l.wantRestarts("")
 
 	host.bootDaemon().awaitConstraint()
+	l.wantNoPlan("")
+}
+
+func TestFunctionHostThatRefusesTheRestoredNodesStartsWithoutAReboot(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l, host := newClusterAheadOfItsSnapshot(t)
+	host.Stop()
+	l.replaceMachines("a")
+	l.wantOutput(1, "function host fn", restoreOf("monday.zip")+asAlice+asBob)
+
+	must(t, host.bootDaemon().Await("the nodes show a node policy from before"))
+	l.wantOutput(0, "start function host fn", apply)
+	host.wantMinimums(2, 1)
+	l.wantRestarts("")
 	l.wantNoPlan("")
 }
