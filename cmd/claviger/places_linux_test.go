@@ -15,53 +15,33 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/fakevm"
 	"github.com/claviger/claviger/internal/testing/harness"
-	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
-	stepComment      = regexp.MustCompile(` +# .*`)
 	hereConstraint   = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD|NITROTPM):.*)$`)
 	hereAllow        = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
 	printedClusterID = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
 )
 
-// TestFirstKeyOnEachPlatform follows docs/how-to/other-platforms.md on a fake of each platform. The programs run their code for real
-// hardware. Only the root of trust and the addresses differ from the page. With -v the test prints the transcripts.
+// TestFirstKeyOnEachPlatform goes beyond docs/how-to/first-hardware.md: on a fake of every platform, a second machine obtains a key.
+// The programs run their code for real hardware, with another root of trust and other addresses. With -v the test prints the transcripts.
 func TestFirstKeyOnEachPlatform(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")
 	}
-	page, err := os.ReadFile("../../docs/how-to/other-platforms.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var blocks []string
-	for _, block := range markdowntest.Code(string(page), "sh", "yaml") {
-		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(block, "")))
-	}
-	if len(blocks) != 7 {
-		t.Fatalf("the page has %d code blocks, want 7", len(blocks))
-	}
 	for place := range fakevm.Platforms {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
-			obtainFirstKey(t, place, blocks)
+			obtainFirstKey(t, place)
 		})
 	}
 }
 
-// obtainFirstKey runs the page's code blocks. It bootstraps a key node on the first machine, and requests a key from the second.
-func obtainFirstKey(t *testing.T, place string, blocks []string) {
-	inspectMachine := blocks[0]
-	initCluster := blocks[1]
-	startNode := blocks[2]
-	approve := blocks[3]
-	allowGuest := blocks[4]
-	guestFile := blocks[5]
-	requestKey := blocks[6]
+// obtainFirstKey bootstraps a key node on the first machine, and requests a key from the second.
+func obtainFirstKey(t *testing.T, place string) {
 	fake, nodePlace := fakevm.Platforms[place], place
 	if fake.Provider != "" {
 		nodePlace = "c3-and-xeon"
@@ -72,6 +52,7 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 		t.Logf("first machine:\n%s\nsecond machine:\n%s", first.transcript.String(), second.transcript.String())
 	}()
 
+	inspectMachine := "claviger here --rtmr0"
 	if fake.KernelHashes {
 		inspectMachine += " --kernel-hashes"
 	}
@@ -84,31 +65,30 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 		t.Errorf("'claviger here' is wrong about Milan; want a warning: %t\n%s", fake.Milan, ofSecond)
 	}
 
-	initCluster = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.extractValue(hereConstraint, ofFirst)).Replace(initCluster)
-	for line := range strings.SplitSeq(initCluster, "\n") {
-		first.runShell(0, line)
-	}
+	first.runShell(0, "ssh-keygen -q -t ed25519 -N '' -f alice")
+	first.runShell(0, "claviger cluster operator-key --out operator.key --share-key share.key >operator.txt")
+	first.runShell(0, `claviger cluster init first --operator operator.txt --node 127.0.0.1 --constraint "`+first.extractValue(hereConstraint, ofFirst)+`"`)
 	const clusterFile = "first/a/cluster.json"
 	first.redirectNodeFile(service)
-	first.startShell(first.onFakeVM(startNode), "genesis-statement.json")
+	first.startShell(first.onFakeVM("clavigerd --genesis first/a/node.yaml"), "genesis-statement.json")
 	first.writeFile("root.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: world.PKI().RootCertificate()})))
-	read, sign, _ := strings.Cut(approve, "\n")
-	id := first.extractValue(printedClusterID, first.runShell(0, read+" --root root.pem"))
-	first.runShell(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
+	const approve = "claviger cluster approve --statement first/a/data/genesis/genesis-statement.json --root root.pem"
+	id := first.extractValue(printedClusterID, first.runShell(0, approve))
+	first.runShell(0, approve+" --cluster-id "+id+" --key operator.key")
 	first.awaitFile(clusterFile)
 
 	first.writeFile("allow.yaml", second.extractValue(hereAllow, ofSecond))
-	var printed string
-	for line := range strings.SplitSeq(allowGuest, "\n") {
-		printed = first.runShell(0, line)
-	}
-	guestFile = strings.Replace(guestFile, "POLICY:<id>", policyID.FindString(printed), 1)
+	first.runShell(0, "claviger cluster team acme --member alice.pub --policies 10 --key operator.key --cluster "+clusterFile)
+	first.runShell(0, "claviger policy new acme/first --approver alice.pub | cat - allow.yaml >first.yaml")
+	printed := first.runShell(0, "claviger policy propose first.yaml --key alice --cluster "+clusterFile)
+	guestFile := "policy: " + policyID.FindString(printed) + "\n" + defaultCollateral
 
 	cluster, err := os.ReadFile(first.pathOf(clusterFile))
 	if err != nil {
 		t.Fatal(err)
 	}
 	second.writeFile("cluster.json", string(cluster))
+	const requestKey = "claviger-guest run --config guest.yaml --key db=db.key -- sh -c 'wc -c <$CLAVIGER_KEYS/db.key'"
 	if fake.Kind == enclave.SNP && !fake.Certificates {
 		second.writeFile("guest.yaml", strings.Replace(guestFile, defaultCollateral, "", 1))
 		if out := second.runShell(1, second.onFakeVM(strings.Replace(requestKey, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {

@@ -65,11 +65,11 @@ func guidedWays() []guidedWay {
 		ways = append(ways, guidedWay{workload: "guest", platform: platform, source: passage{"docs/reference/guest.md", "| " + row + " |"}})
 	}
 	for platform := range simulatedKinds {
-		ways = append(ways, guidedWay{workload: "platform test", platform: platform, source: passage{otherPlatforms, "## Test the platform"}})
+		ways = append(ways, guidedWay{workload: "platform test", platform: platform, source: passage{"docs/how-to/first-hardware.md", "## 1. Check the evidence"}})
 	}
 
 	bootstrap := passage{"docs/how-to/bootstrap.md", "## Create the cluster"}
-	withConstraint := passage{otherPlatforms, "**2. Configure the node**"}
+	withConstraint := passage{otherPlatforms, "## Start a cluster"}
 	aws, google := passage{page: "docs/how-to/aws.md"}, passage{page: "docs/how-to/google.md"}
 	tdx := passage{page: "docs/how-to/tdx.md"}
 	ego := passage{"docs/how-to/sgx.md", "## Bootstrap the cluster"}

@@ -89,7 +89,7 @@ func (u *guideUser) expandArguments(command string) (args []string) {
 		case word == "quote.bin":
 			u.runJSON(new(any), "sim", "quote", "--machine", "own", "--image", "ubuntu", "--kind", u.kind, "--out", file)
 			args = append(args, file)
-		case err == nil:
+		case err == nil, word == "here.json":
 			args = append(args, file)
 		default:
 			args = append(args, word)

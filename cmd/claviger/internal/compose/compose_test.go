@@ -299,10 +299,14 @@ func TestWarnings(t *testing.T) {
 	wantText(t, f.messages, "web.build: ignored", "write 5432:5432", "FLAGS is passed as one argument", "compose.override.yaml: ignored")
 }
 
-func TestReferenceNamesEveryKeyOfAService(t *testing.T) {
+// The commands explain the keys that they ignore or refuse.
+func TestReferenceNamesEverySupportedKeyOfAService(t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/reference/compose.md")
 	must(t, err)
 	for _, r := range keyTable["services.*"] {
+		if r.treatment == ignored || r.treatment == refused {
+			continue
+		}
 		for key := range strings.FieldsSeq(r.keys) {
 			if !strings.Contains(string(page), "`"+key) {
 				t.Errorf("the reference lacks %s", key)
