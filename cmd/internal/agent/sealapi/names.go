@@ -6,11 +6,15 @@ import (
 	"github.com/claviger/claviger/internal/sealing"
 )
 
-// maxNames bounds the keys in memory, and the requests to the cluster, which each name polls.
-const maxNames = 32
+const (
+	// keptNames is how many of the names that have succeeded last keep their keys, whatever other names are tried.
+	keptNames = 32
+	// maxNames bounds the keys in memory, and the requests to the cluster, which each name polls.
+	maxNames = keptNames + 8
+)
 
-// names keeps the keys of the names that have succeeded last. So mistyped names replace each other, and not a name whose keys are
-// needed in an outage.
+// names holds the keys of each name. Names that are mistyped, or that wait for the cluster, replace each other, and never a name
+// whose keys are needed in an outage.
 type names struct {
 	conn *sealing.Connection
 
@@ -56,8 +60,8 @@ func (n *names) use(name string) (_ *sealing.Keys, done func(succeeded bool), er
 func (n *names) add(name string) (*openName, error) {
 	if len(n.open) == maxNames {
 		oldest, found := n.longestIdle()
-		if !found {
-			return nil, refusalf(codeBusy, "calls for %d other names are in progress; use one name, and pass a tenant's id as additional data", maxNames)
+		if !found || n.isKept(n.open[oldest]) {
+			return nil, refusalf(codeBusy, "calls for too many other names are in progress; use one name, and pass a tenant's id as additional data")
 		}
 		go n.open[oldest].keys.Close() // waits for its cancelled requests, so it must not hold the lock
 		delete(n.open, oldest)
@@ -78,6 +82,17 @@ func (n *names) longestIdle() (oldest string, found bool) {
 		}
 	}
 	return oldest, found
+}
+
+// isKept reports whether a name is among the keptNames that have succeeded last.
+func (n *names) isKept(entry *openName) bool {
+	later := 0
+	for _, other := range n.open {
+		if other.lastSuccess > entry.lastSuccess {
+			later++
+		}
+	}
+	return entry.lastSuccess > 0 && later < keptNames
 }
 
 func (n *names) closeAll() {

@@ -86,14 +86,16 @@ func (s *Server) serve(ctx context.Context, r *http.Request, body *requestBody) 
 	if err != nil {
 		return nil, nil, err
 	}
-	done := func(bool) {}
+	succeeded := false
 	if route.hasName {
-		c.keys, done, err = s.names.use(c.name)
+		keys, done, err := s.names.use(c.name)
 		if err != nil {
 			return nil, nil, err
 		}
+		defer func() { done(succeeded) }()
+		c.keys = keys
 	}
 	result, err := route.serve(s, ctx, c)
-	done(err == nil)
+	succeeded = err == nil
 	return route, result, err
 }
