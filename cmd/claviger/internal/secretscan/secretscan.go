@@ -42,7 +42,7 @@ var contentRules = []rule{
 	{regexp.MustCompile(`^[0-9a-f]{64}\s*$`), "64 hexadecimal digits, as an operator key of Claviger does"},
 	{regexp.MustCompile(`"format":\s*"claviger/audit-grant/`), "an audit grant"},
 	{regexp.MustCompile(`"seed":\s*"[0-9a-f]{64}",\s*"created"`), "the seed of a simulated world"},
-	{regexp.MustCompile(`claviger\.[A-Z2-7]{26}`), "a token of Claviger's agent"},
+	{regexp.MustCompile(`claviger(-sealing)?\.[A-Z2-7]{26}`), "a token of Claviger's agent"},
 	{regexp.MustCompile(`:_authToken=[\w-]{20}`), "a token for npm"},
 }
 

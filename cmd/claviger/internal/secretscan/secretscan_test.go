@@ -20,6 +20,8 @@ func TestFindings(t *testing.T) {
 		{"alice.key", hex + "\r\n", "operator key"},
 		{"app.sha256", hex, ""},
 		{"grant", `{"format": "claviger/audit-grant/v1"}`, "audit grant"},
+		{"token", "claviger." + strings.Repeat("A7", 13), "agent"},
+		{"token", "claviger-sealing." + strings.Repeat("A7", 13), "agent"},
 		{"conf", almostAChunk + "hunter2", "DB_PASSWORD"},
 		{"conf", "hunter2" + almostAChunk + "-----BEGIN " + "PRIVATE KEY-----\n", "private key"},
 	} {
