@@ -19,7 +19,7 @@ const (
 // A program that has a Vault of its own keeps it, and that Vault never receives the agent's token.
 func Variables(address, token string, getenv func(string) string) map[string]string {
 	variables := map[string]string{Address: address, Token: token}
-	if !namesOtherServer(getenv(VaultAddress), address) {
+	if !hasOwnVault(getenv, address) {
 		variables[VaultAddress] = address
 		variables[VaultToken] = token
 	}
@@ -40,7 +40,11 @@ func Variables(address, token string, getenv func(string) string) map[string]str
 	return variables
 }
 
-func namesOtherServer(configured, agent string) bool {
-	configured = strings.Replace(strings.TrimSuffix(configured, "/"), "//localhost:", "//127.0.0.1:", 1)
-	return configured != "" && configured != agent
+// hasOwnVault reports whether a program's variables lead to a Vault other than the agent.
+func hasOwnVault(getenv func(string) string, agent string) bool {
+	configured := cmp.Or(getenv("VAULT_AGENT_ADDR"), getenv(VaultAddress)) // Vault's clients prefer the first
+	if configured == "" {
+		return getenv(VaultToken) != "" // the address is then in a file of the program
+	}
+	return strings.Replace(strings.TrimSuffix(configured, "/"), "//localhost:", "//127.0.0.1:", 1) != agent
 }

@@ -22,18 +22,22 @@ func TestAgentIsExemptFromProxies(t *testing.T) {
 
 func TestProgramKeepsItsOwnVault(t *testing.T) {
 	t.Parallel()
-	for configured, wantToken := range map[string]string{
-		"":                       "token",
-		"http://127.0.0.1:8200":  "token",
-		"http://localhost:8200/": "token",
-		"http://localhost:8300":  "",
-		"https://vault.example":  "",
+	for _, c := range []struct {
+		env       map[string]string
+		wantToken string
+	}{
+		{nil, "token"},
+		{map[string]string{VaultAddress: "http://127.0.0.1:8200", VaultToken: "old"}, "token"},
+		{map[string]string{VaultAddress: "http://localhost:8200/"}, "token"},
+		{map[string]string{VaultAddress: "http://localhost:8300"}, ""},
+		{map[string]string{VaultAddress: "https://vault.example"}, ""},
+		{map[string]string{"VAULT_AGENT_ADDR": "http://127.0.0.1:8100"}, ""},
+		{map[string]string{VaultToken: "own"}, ""},
 	} {
-		env := map[string]string{VaultAddress: configured}
-		got := Variables("http://127.0.0.1:8200", "token", func(name string) string { return env[name] })
+		got := Variables("http://127.0.0.1:8200", "token", func(name string) string { return c.env[name] })
 		_, setsAddress := got[VaultAddress]
-		if got[VaultToken] != wantToken || setsAddress != (wantToken != "") || got[Token] != "token" {
-			t.Errorf("with the Vault %q, the variables are %v", configured, got)
+		if got[VaultToken] != c.wantToken || setsAddress != (c.wantToken != "") || got[Token] != "token" {
+			t.Errorf("with %v, the variables are %v", c.env, got)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package vault
 
 import (
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -41,8 +42,10 @@ func TestTokenFile(t *testing.T) {
 	if again, _ := loadOrCreateToken(name, vaultTokenPrefix); err != nil || again != first {
 		t.Fatalf("a restart changes the token: %v", err)
 	}
-	if _, err := loadOrCreateToken(name, sealingTokenPrefix); err == nil {
-		t.Error("the token for Vault's API is taken as the token for sealing")
+	sealing := &listener{seals: true, tokenFile: name, tcp: netip.MustParseAddrPort("127.0.0.1:0")}
+	defer sealing.close()
+	if err := sealing.open(); err == nil || !strings.Contains(err.Error(), "does not contain an agent token for this flag") {
+		t.Errorf("the token for Vault's API is not refused as the token for sealing: %v", err)
 	}
 	for what, plant := range map[string]func(string) error{
 		"a link":          func(to string) error { return os.Symlink(name, to) },
