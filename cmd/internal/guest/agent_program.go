@@ -4,11 +4,8 @@ package guest
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"net"
-	"os"
 	"runtime"
 	"syscall"
 
@@ -24,11 +21,6 @@ import (
 func serveProgram(ctx context.Context, d *delivery, serve func(ctx context.Context, start func(address, token string)) error) error {
 	if err := bringUpLoopback(); err != nil {
 		return fmt.Errorf("bringing up the loopback interface: %w", err)
-	}
-	if d.user != nil {
-		if err := reserveForRoot(nitroDevice); err != nil {
-			return fmt.Errorf("--user: the program could reach the quote device: %w", err)
-		}
 	}
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServing()
@@ -74,15 +66,4 @@ func bringUpLoopback() error {
 		return nil // a sandbox may hide the interfaces; if loopback is really missing, the listener reports that
 	}
 	return netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: lo.Index}})
-}
-
-// nitroDevice is open to all users by default, unlike the quote devices of other platforms.
-const nitroDevice = "/dev/nsm"
-
-// reserveForRoot does nothing if the device is missing.
-func reserveForRoot(device string) error {
-	if err := os.Chmod(device, 0o600); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }

@@ -42,16 +42,18 @@ func TestLoopbackIsBroughtUp(t *testing.T) {
 	}
 }
 
+// Both 'run' and 'agent' call newDelivery. This test is not parallel, because it replaces the device.
 func TestQuoteDeviceIsReservedForRoot(t *testing.T) {
-	t.Parallel()
-	device := filepath.Join(t.TempDir(), "nsm")
-	if err := reserveForRoot(device); err != nil {
-		t.Errorf("on a platform without the device: %v", err)
-	}
-	if err := errors.Join(os.WriteFile(device, nil, 0o666), os.Chmod(device, 0o666), reserveForRoot(device)); err != nil {
+	defer func(device string) { nitroDevice = device }(nitroDevice)
+	nitroDevice = filepath.Join(t.TempDir(), "nsm")
+	prepareAs := func(user string) { must(newDelivery([]string{"sh"}, nil, user))(t) }
+	prepareAs("1234") // other platforms have no such device
+
+	if err := errors.Join(os.WriteFile(nitroDevice, nil, 0o666), os.Chmod(nitroDevice, 0o666)); err != nil {
 		t.Fatal(err)
 	}
-	if mode := must(os.Stat(device))(t).Mode(); mode != 0o600 {
+	prepareAs("1234")
+	if mode := must(os.Stat(nitroDevice))(t).Mode(); mode != 0o600 {
 		t.Errorf("the device has the mode %v", mode)
 	}
 }

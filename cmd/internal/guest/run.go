@@ -83,6 +83,7 @@ type delivery struct {
 }
 
 // newDelivery looks up a program and its user, so that a mistake in either is found before any key is requested.
+// It also takes the quote device from that user.
 func newDelivery(args, env []string, user string) (_ *delivery, err error) {
 	d := &delivery{args: args, env: env, files: map[string][]byte{}}
 	d.program, err = exec.LookPath(args[0])
@@ -97,9 +98,15 @@ func newDelivery(args, env []string, user string) (_ *delivery, err error) {
 		d.setVariable("HOME", u.home)
 		d.setVariable("USER", u.name)
 		d.setVariable("LOGNAME", u.name)
+		if err := os.Chmod(nitroDevice, 0o600); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("--user: the program could reach the quote device: %w", err)
+		}
 	}
 	return d, nil
 }
+
+// nitroDevice is open to all users by default, unlike the quote devices of other platforms. Tests replace it.
+var nitroDevice = "/dev/nsm"
 
 // runRequest is the parsed form of runFlags.
 type runRequest struct {
