@@ -187,6 +187,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	votingMembers, _ := c.countVoters()
 	mayNeedPreviousBoot := len(c.Voters) > votingMembers && others.healthy < quorum
 	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && !mayNeedPreviousBoot
+	quorumWithItsVote := max(voters, len(c.Voters)+1)/2 + 1 // another slot's previous boot keeps its vote
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -202,7 +203,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case isOutsideQuorum: // otherwise two stopped nodes would wait for each other
 		stop.May = true
 		stop.Reason = stopReady
-		stop.NeedsCleanStop = others.healthy < quorum
+		stop.NeedsCleanStop = others.healthy < quorumWithItsVote
 		return stop, nil
 	case others.healthy < quorum && !mayRelyOnLeaving:
 		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)
