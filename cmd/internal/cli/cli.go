@@ -170,8 +170,8 @@ func IsStdout(name string) bool {
 	return name == "/dev/stdout" || name == "/dev/fd/1" || name == "/proc/self/fd/1"
 }
 
-// diskHolder matches the name of a disk in 'key inventory', which looks like USER:PASSWORD@HOST.
-var diskHolder = regexp.MustCompile(`^disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8})?$`)
+// holderName matches the holders of 'key inventory' that commands take, and that look like USER:PASSWORD@HOST.
+var holderName = regexp.MustCompile(`^(disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8})?|asked:\S+@[0-9a-f]{8})$`)
 
 // possibleURLs returns the arguments that may be URLs, whose credentials must be redacted from errors. Of an argument
 // --flag=value, it returns only the value.
@@ -180,7 +180,7 @@ func possibleURLs(args []string) (list []string) {
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
 		}
-		if !json.Valid([]byte(arg)) && !diskHolder.MatchString(arg) { // neither is a URL
+		if !json.Valid([]byte(arg)) && !holderName.MatchString(arg) { // neither is a URL
 			list = append(list, arg)
 		}
 	}

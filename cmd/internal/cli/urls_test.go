@@ -17,3 +17,10 @@ func TestDiskHolderIsNoPassword(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestRefusedRequestIsNoPassword(t *testing.T) {
+	t.Parallel()
+	if urls := possibleURLs([]string{"asked:disk/data@12345678"}); len(urls) > 0 {
+		t.Errorf("%q is taken for a URL", urls)
+	}
+}

@@ -99,7 +99,7 @@ func Retire(which string, counter uint64, gone []string, loseDataUnsafe bool) Ch
 		if counter <= st.policy.Retired {
 			return st.alreadySo("the versions up to %d are already retired", st.policy.Retired)
 		}
-		if slices.ContainsFunc(gone, func(h string) bool { return strings.HasPrefix(h, api.HolderDisk+":") }) {
+		if slices.ContainsFunc(gone, namesDisk) {
 			st.remarks = append(st.remarks, "a running guest may still use a disk that you declare gone: "+
 				"the cluster notices that only after the version has been disabled for more than a day")
 		}
@@ -117,6 +117,11 @@ func Retire(which string, counter uint64, gone []string, loseDataUnsafe bool) Ch
 			"version %d %s, so the cluster may not know all workloads that use it. 'claviger key disable' finds them, and can be undone", counter, status))
 		return nil
 	})
+}
+
+// namesDisk reports whether a holder is a disk, or a guest that was refused the key of one.
+func namesDisk(holder string) bool {
+	return strings.HasPrefix(holder, api.HolderDisk+":") || strings.HasPrefix(holder, api.HolderAsked+":disk/")
 }
 
 // selectOldVersion sets the statement's counter, which must be below the current version. A version to disable must also not
