@@ -160,7 +160,7 @@ func (e *Error) setTransportCause(ctx context.Context, err error) *Error {
 	case errors.As(err, &certificate):
 		e.Err = fmt.Errorf("%w: %w", ErrTLS, sanitizedError{certificate})
 		e.Hint = "pass the certificate of the service or its CA (a PCCS generates its own): " +
-			"--ca-file for the command, collateral.ca_file for a daemon, CLAVIGER_PCCS_CA for a program"
+			"--pccs-ca or --ca-file for a command, collateral.ca_file for a daemon, CLAVIGER_PCCS_CA for a program"
 		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 			e.Hint = "have the service's certificate renewed; check this machine's clock"
 		}

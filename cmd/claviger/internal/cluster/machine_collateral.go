@@ -80,7 +80,7 @@ func (f *setupFlags) collateralFor(
 		return nil, err
 	}
 	if len(services) == 0 {
-		return nil, fmt.Errorf("the machine has sent no collateral, and %s has no valid copy: %w\n%s", dir, folderErr, collateralAdvice(request, dir))
+		return nil, fmt.Errorf("the machine has sent no collateral, and %s has no valid copy: %w\n%s", dir, folderErr, f.collateralAdvice(request, dir))
 	}
 	var failures []error
 	for _, service := range services {
@@ -144,15 +144,22 @@ func fetchCollateral(ctx context.Context, service platform.Collateral, r pcs.Req
 }
 
 // collateralAdvice says how to verify a machine that cannot reach its vendor.
-func collateralAdvice(r pcs.Request, dir string) string {
+func (f *setupFlags) collateralAdvice(r pcs.Request, dir string) string {
 	vendor := "Intel"
-	setting := "your PCCS as settings.collateral.url in cluster.yaml, or with --pccs if this command has that flag"
 	family := fmt.Sprintf("--fmspc %x --ca %s", r.FMSPC, r.CA)
 	if r.TEE == attest.SNP {
 		vendor = "AMD"
-		setting = "a mirror as settings.collateral.amd_url in cluster.yaml"
 		family = "--ca " + r.CA
 	}
-	return fmt.Sprintf("If the machine can reach %s, try again in a minute, and then read its console. Otherwise name %s. Or run:\n"+
-		"  claviger collateral fetch --tee %s %s --collateral-dir %s", vendor, setting, r.TEE, family, remedy.Path(dir))
+	otherwise := "Otherwise"
+	switch {
+	case f.Dir != "" && r.TEE == attest.SNP:
+		otherwise = "Otherwise name a mirror as settings.collateral.amd_url in cluster.yaml. Or"
+	case f.Dir != "":
+		otherwise = "Otherwise name your PCCS as settings.collateral.url in cluster.yaml, or with --pccs if this command has that flag. Or"
+	case r.TEE != attest.SNP:
+		otherwise = "Otherwise name your PCCS with --pccs. Or"
+	}
+	return fmt.Sprintf("If the machine can reach %s, try again in a minute, and then read its console. %s run:\n"+
+		"  claviger collateral fetch --tee %s %s --collateral-dir %s", vendor, otherwise, r.TEE, family, remedy.Path(dir))
 }

@@ -115,6 +115,9 @@ func (f *reportFlags) gatherReport(ctx context.Context, s *cli.Streams) (*siteRe
 	if err != nil {
 		return nil, err
 	}
+	if _, err := f.pccs.readService(s); err != nil {
+		return nil, err
+	}
 	target, err := f.listNodes(r)
 	if err != nil {
 		return nil, err
