@@ -51,7 +51,7 @@ func newPageReader(t *testing.T, env []string) *pageReader {
 	return &pageReader{userShell: &userShell{t: t, dir: t.TempDir(), env: slices.Clone(env), port: port}, adapt: strings.NewReplacer(changes...)}
 }
 
-// sourceFlag returns the replacements that the Go tutorials ask for after a build with -trimpath, and nothing after other builds.
+// sourceFlag returns the replacements that install.md asks for after a build with -trimpath, and nothing after other builds.
 func sourceFlag(t *testing.T) []string {
 	t.Helper()
 	if _, file, _, _ := runtime.Caller(0); filepath.IsAbs(file) {
