@@ -110,7 +110,7 @@ func (d *developer) previewAndSign(command string) {
 	d.runShell(0, command+" "+key[1])
 }
 
-// TestAppLifecycle follows docs/tutorials/first-app.md: an app is updated, moves to another machine, is restored from a backup, and loses
+// TestAppLifecycle extends docs/tutorials/first-app.md: an app is updated, moves to another machine, is restored from a backup, and loses
 // its disk. The expected transcript is testdata/applife.txt.
 func TestAppLifecycle(t *testing.T) {
 	testtier.Long(t)
