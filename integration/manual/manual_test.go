@@ -105,6 +105,10 @@ func followFirstApp(r *pageReader) {
 func followAppGuides(r *pageReader) {
 	const backups = "docs/how-to/backups.md"
 	followFirstApp(r)
+	// The guide to functions calls the project of their tutorial.
+	r.runCommand("claviger fn init passwords")
+	r.runCommand("claviger fn deploy --dir passwords")
+	r.runCommand("claviger fn call --dir passwords add 'my long token' example.org ada hunter2")
 	r.followPage("docs/how-to/functions.md")
 	r.followPage(backups)
 

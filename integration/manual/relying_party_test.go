@@ -20,7 +20,6 @@ import (
 	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/integration/internal/workloadtest"
 	"github.com/claviger/claviger/internal/testing/harness"
-	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -72,10 +71,13 @@ for (const [name, c] of Object.entries(JSON.parse(readFileSync(0, 'utf8')))) {
 console.log(JSON.stringify(outcomes));`
 )
 
-func TestRelyingPartyGuideShowsTheExample(t *testing.T) {
+func TestRelyingPartyGuideLinksToTheExamples(t *testing.T) {
 	t.Parallel()
-	if markdowntest.First(t, repo.ReadFile(t, relyingPartyGuide), "python") != repo.ReadFile(t, relyingPartyExamples+"/verify.py") {
-		t.Errorf("%s differs from %s/verify.py", relyingPartyGuide, relyingPartyExamples)
+	page := repo.ReadFile(t, relyingPartyGuide)
+	for _, name := range []string{"verify.py", "verify.ts"} {
+		if !strings.Contains(page, "](../../"+relyingPartyExamples+"/"+name+")") {
+			t.Errorf("%s does not link to %s", relyingPartyGuide, name)
+		}
 	}
 }
 
