@@ -168,6 +168,7 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 		command += " --journal " + remedy.Path(name)
 	}
 	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
+		"A build whose revocation was lost can obtain keys until then, so repair at once.\n"+
 		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.SameCluster())
 	fmt.Fprintf(w, "Only if the node policy had changed since the restored state: programs that were built since may refuse the\n"+
 		"nodes until the operators have repeated their lost statements, and have signed the node policy again:\n\n"+

@@ -151,9 +151,8 @@ func (r *policyRepair) checkUnopenedStores() error {
 	if r.report.UnopenedStores == 0 || !slices.ContainsFunc(r.report.Steps, isConfirmation) {
 		return nil
 	}
-	alone := slices.Concat([]string{"repair", r.report.reference(), "--confirm"}, r.policySignerFlags(), r.report.connection)
 	return fmt.Errorf("it was not confirmed, because %s.\nIf all its workloads have started, read the warning above, and confirm this policy alone:\n  %s",
-		r.report.unopened.Summary(), commandText(alone...))
+		r.report.unopened.Summary(), r.confirmAloneCommand())
 }
 
 func (r *policyRepair) readHistory(ctx context.Context, v *connect.View) error {

@@ -277,13 +277,18 @@ func (cover *coverage) journalsStillNeeded() int {
 	return max(0, lacking)
 }
 
-func (cover *coverage) checkConfirmation() error {
+// checkConfirmation refuses a confirmation for which too few journals were read. The command that it suggests is for this policy
+// alone, because a waiver is a decision about one policy.
+func (c *command) checkConfirmation() error {
+	cover := c.coverage
 	if cover.journalsStillNeeded() == 0 {
 		return nil
 	}
+	waivers := repeatFlag("--without-journal", append(slices.Clone(c.withoutJournals), "NAME"))
 	return fmt.Errorf("nothing was signed: the confirmation needs the journals of %d of the %d approvers, or a lost revocation could go unnoticed.\n"+
 		"These approvers' journals were not read: %s.\n"+
-		"Add %d more with --journal FILE. If an approver's journal is gone, or the approver has never signed, "+
-		"compare 'claviger policy history' with your own records, and then add --without-journal NAME",
-		cover.needed, len(cover.approvers), strings.Join(cover.unreadApprovers(), ", "), cover.journalsStillNeeded())
+		"Add %d more with --journal FILE. An approver who is away can send theirs, which contains no private key.\n"+
+		"Only if an approver's journal is gone, or has nothing from before the recovery, compare 'claviger policy history' with your own records, "+
+		"and then name that approver:\n  %s",
+		cover.needed, len(cover.approvers), strings.Join(cover.unreadApprovers(), ", "), cover.journalsStillNeeded(), c.confirmAloneCommand(waivers...))
 }

@@ -137,3 +137,29 @@ func TestSurveyPrintsTheJournalsOfEachPolicy(t *testing.T) {
 		s.mustRun("repair --journal operator.journal --journal bob.journal --journal pipeline.journal", want)
 	})
 }
+
+// Alice is away with her journal, and the third approver has never signed. The other two follow only the printed commands.
+func TestRepairWhileAnApproverIsAway(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		proposeForTwoOfThree := func(builds ...string) string {
+			d := documentAllowing(builds...)
+			d.Approvers.Keys = append(d.Approvers.Keys, governtest.New(3).Text()+" carol")
+			return s.proposeCommand(d)
+		}
+		const carol = "mallory" // the file of her key
+		s.proposeAndApprove(proposeForTwoOfThree("old", "new"))
+		s.loseChanges(true, func() { s.proposeAndApprove(proposeForTwoOfThree("new")) })
+
+		out := s.mustRun("repair --all --key bob --out repair.json", "More approvers must sign")
+		out = s.mustRun(printedRepair(out, carol), "1 more must be read, of the approvers", "If no further journal exists")
+		withoutFurtherJournal, _, _ := strings.Cut(out, "Otherwise, this round goes on")
+		out = s.mustRun(printedRepair(withoutFurtherJournal, carol), "More approvers must sign")
+		s.expectExit(1, printedRepair(out, "bob"), "can send theirs", "--without-journal NAME")
+		upToTheName, _, _ := strings.Cut(s.output.String(), "NAME")
+		s.mustRun(printedRepair(upToTheName, "bob")+"carol", "The policy is confirmed")
+		if s.requestKey("old", 1) != "" || s.requestKey("new", 1) == "" {
+			s.t.Errorf("after the repair, want a key only for the new build:\n%s", &s.output)
+		}
+	})
+}

@@ -20,8 +20,8 @@ import (
 const keyPlaceholder = "YOUR_KEY"
 
 // adviceOnSkippedSteps is for an approver who was absent when the others answered. Only their journals have the answers.
-const adviceOnSkippedSteps = "If they find nothing to sign, or other steps, they have skipped a lost statement that you repeat. " +
-	"Either they add --repeat with its id, or you add --skip."
+const adviceOnSkippedSteps = "They should see the same steps as you. If they do not, they have skipped one of these statements earlier, " +
+	"and you must agree: either they add --repeat with its id, or you add --skip."
 
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
 func connectionFlags(cluster *connect.Flags, flags *pflag.FlagSet) (words []string) {
@@ -98,6 +98,11 @@ func (c *command) policySignerFlags() []string {
 		return c.signerFlags(strings.ReplaceAll(c.report.reference(), "/", "+") + ".repair.json")
 	}
 	return c.signerFlags(c.nextOutFile())
+}
+
+// confirmAloneCommand returns the command with which the current user would confirm this policy alone, also in a run with --all.
+func (c *command) confirmAloneCommand(flags ...string) string {
+	return commandText(slices.Concat([]string{"repair", c.report.reference(), "--confirm"}, c.policySignerFlags(), flags, c.report.connection)...)
 }
 
 // journalFlagsOf returns those of the user's --journal flags whose files have entries about a policy.
@@ -226,7 +231,11 @@ func (c *command) adviceBeforeConfirmation() string {
 	wroteOutFile := c.report.File != ""
 	if journalsNeeded > 0 && wroteOutFile {
 		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
-		return "Other approvers' journals may have more lost statements. " + c.handOffAdvice(approversNeeded)
+		const format = "Other approvers' journals may have more lost statements: %d more must be read, of the approvers %s.\n" +
+			"One who is away can send theirs, for --journal. If no further journal exists, start the workloads, and continue with:%s\n" +
+			"Otherwise, this round goes on. %s"
+		unread := strings.Join(c.coverage.unreadApprovers(), ", ")
+		return fmt.Sprintf(format, journalsNeeded, unread, c.roundCommand("--confirm"), c.handOffAdvice(approversNeeded))
 	}
 	othersMayKnow := c.report.hasOpenQuestions() && len(c.report.UnreadJournals) > 0
 	if c.all && wroteOutFile && othersMayKnow {

@@ -327,7 +327,7 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	// journal to the --out file.
 	isSignedConfirmation := func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
 	if slices.ContainsFunc(steps, isSignedConfirmation) {
-		if err := c.coverage.checkConfirmation(); err != nil {
+		if err := c.checkConfirmation(); err != nil {
 			return nil, err
 		}
 	}

@@ -72,7 +72,7 @@ Each approver signs all of them at once, and passes the file of --out to the nex
 A repair has three rounds:
 
   1. Without further flags, it repeats the lost statements. Then start the workloads, and store the lost secrets again.
-  2. --confirm releases the policy's keys and secrets again. It needs enough journals that every statement is in one of them.
+  2. --confirm makes the policy's secrets, certificates and sealing available again. It needs enough journals that every statement is in one of them.
   3. --all-started declares that every workload has started and used its keys since the recovery. This can wait for days.
 
 It asks before it repeats a retirement, changes the root of an existing version, or repeats a statement that may not have reached its
@@ -109,7 +109,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.BoolVar(&c.allStarted, "all-started", false,
 		"declare that every workload has started and used its keys since the recovery, which ends the repair")
 	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil,
-		"`name` of an approver whose journal is gone, to confirm without it; may be repeated")
+		"`name` of an approver whose journal is gone or who has never signed, to confirm without it; may be repeated")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false,
 		"repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
