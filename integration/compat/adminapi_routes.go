@@ -39,6 +39,11 @@ func (s *site) callAdminRoutes() error {
 	for _, secret := range secretRequests {
 		calls = append(calls, adminCall{route: "POST " + shopPath + "/secrets", body: secret, want: object{"version": 2.0}})
 	}
+	const secrets = "POST " + shopPath + "/secrets"
+	calls = append(calls,
+		adminCall{route: secrets, body: object{"name": "db", "value": "late", "expected_version": 1}, want: object{"code": "stale"}},
+		adminCall{route: secrets + "/delete", body: object{"name": "db", "expected_version": 2}, want: object{"version": 3.0}},
+	)
 	return errors.Join(s.sendAdminCalls(calls), s.findRecoveryGap(), s.planEachChange(), s.proposeAndWithdrawRevocation(), s.attestOverHTTP())
 }
 
@@ -95,13 +100,22 @@ func (s *site) proposeAndWithdrawRevocation() error {
 		return err
 	}
 	workloads := []any{object{"measurement": strings.TrimPrefix(orders, "C:")}}
-	return s.sendAdminCalls([]adminCall{
+	err = s.sendAdminCalls([]adminCall{
 		{route: "POST " + revocation + "/approve", want: object{"state": "waiting", "missing": 1.0}},
 		{route: "GET " + revocation, want: object{"state": "waiting", "loses": workloads}},
-		{route: "GET " + shopPath, want: object{"open": []any{object{"kind": "change"}}}},
+		{route: "GET " + shopPath, want: object{"open": []any{object{"kind": "change", "revokes": true}}}},
 		{route: "POST " + competing + "/approve", want: object{"code": "revocation_waiting"}},
-		{route: "POST " + revocation + "/reject", want: object{"state": "rejected"}},
 	})
+	if err != nil {
+		return err
+	}
+	awaitsBob := reading{
+		Args: signed([]string{"policy", "list", "acme", "--signer", "bob.pub"}, "alice"),
+		Want: object{"roles": []any{object{"name": shop, "role": "approver"}}, "waiting": []any{object{"name": shop, "kind": "revocation"}}},
+	}
+	listErr := asError(s.compareReadings([]reading{awaitsBob}))
+	_, err = s.callAdminAPI(adminCall{route: "POST " + revocation + "/reject", want: object{"state": "rejected"}})
+	return errors.Join(listErr, err)
 }
 
 func (s *site) attestOverHTTP() error {

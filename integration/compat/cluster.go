@@ -69,7 +69,8 @@ type reading struct {
 	Of      string         `json:"of,omitempty"`
 	Args    []string       `json:"args"`
 	Want    map[string]any `json:"want,omitempty"`
-	Refused bool           `json:"refused,omitempty"`  // the command must end with exit code 1
+	Refused bool           `json:"refused,omitempty"`  // the command must end with exit code 1; Want is then about its error
+	Warns   string         `json:"warns,omitempty"`    // the code of a warning that the answer must have
 	MayFail bool           `json:"may_fail,omitempty"` // the command only prepares the next one
 }
 
@@ -328,7 +329,7 @@ func (s *site) compareReadings(all []reading) (breaks []string) {
 			continue
 		}
 		if r.Refused {
-			breaks = append(breaks, one(s.refused(r.Args...))...)
+			breaks = append(breaks, one(s.refusedWith(r.Want, r.Args...))...)
 			continue
 		}
 		got, err := s.ask(r.Args...)
@@ -338,6 +339,9 @@ func (s *site) compareReadings(all []reading) (breaks []string) {
 			}
 			return breaks
 		}
+		if r.Warns != "" && !hasWarning(got, r.Warns) {
+			breaks = append(breaks, fmt.Sprintf("%s: warnings is %.200s, want the code %s", commandIn(r.Args), asJSON(got["warnings"]), r.Warns))
+		}
 		for member, want := range r.Want {
 			if !within(want, got[member]) {
 				breaks = append(breaks, fmt.Sprintf("%s: %s is %.200s, want %.200s", commandIn(r.Args), member, asJSON(got[member]), asJSON(want)))
@@ -345,6 +349,12 @@ func (s *site) compareReadings(all []reading) (breaks []string) {
 		}
 	}
 	return breaks
+}
+
+// hasWarning compares only the code with which a warning begins, because its text may change.
+func hasWarning(answer object, code string) bool {
+	warnings, _ := answer["warnings"].([]any)
+	return slices.ContainsFunc(warnings, func(warning any) bool { return strings.HasPrefix(fmt.Sprint(warning), code+": ") })
 }
 
 func asJSON(v any) []byte {

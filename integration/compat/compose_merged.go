@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// mergedFolder is like composeFolder, with a second Compose file and version 2 of the lock file.
+// mergedFolder is like composeFolder, with a second Compose file and the fields that version 2 has added to the lock file.
 const mergedFolder = "compose-merged"
 
 // developmentLock is the lock file of that folder after a development command has chosen other profiles.
@@ -37,7 +37,7 @@ func (s *site) recordMergedCompose(dir string) error {
 	)
 }
 
-// keepDevelopmentLock writes developmentLock, and checks that it has every part of version 2.
+// keepDevelopmentLock writes developmentLock, and checks that it has every part of versions 2 and 3.
 func (s *site) keepDevelopmentLock() error {
 	production, err := os.ReadFile(s.path(lockFile))
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *site) keepDevelopmentLock() error {
 	if err != nil {
 		return err
 	}
-	for _, key := range []string{"merged_files", "profiles", "data_folders", "service_variables", "abandoned_volumes", "chosen_in_development"} {
+	for _, key := range []string{"merged_files", "profiles", "data_folders", "service_variables", "abandoned_volumes", "chosen_in_development", "copies"} {
 		if !bytes.Contains(development, []byte("\n"+key+":")) {
 			return fmt.Errorf("%s lacks %s: %s", lockFile, key, development)
 		}

@@ -77,6 +77,7 @@ func (c *checker) checkRelease(release string, newest bool) {
 		{"sealed mail", "mail", "mail"}, {"mailbox and its client", "mailbox", "mailbox"},
 		{"sealing keys of the simulator", "sealing", "sealing"}, {"receipt", "receipt", "bolt"},
 		{"signed attestation result, with its JWKS", "ear", "attest"},
+		{"vectors of blobs, roots and records", "vectors", vectorsFolder},
 	} {
 		if !stored(p.dir) {
 			continue
@@ -84,6 +85,9 @@ func (c *checker) checkRelease(release string, newest bool) {
 		item(p.what, func() []string {
 			return one(c.onCopy(filepath.Join(dir, p.dir), func(s *site) error { return c.probe(p.probe, "read", s.dir) }))
 		})
+	}
+	if stored(vectorsFolder) {
+		item("vectors that stay published", func() []string { return c.compareVectors(filepath.Join(dir, vectorsFolder)) })
 	}
 	item("signed attestation result, with the cluster file", func() []string { return one(c.onCopy(filepath.Join(dir, "attest"), (*site).verifyToken)) })
 	item("collateral", func() []string { return one(c.onCopy(filepath.Join(dir, "collateral"), (*site).verifyCollateral)) })
@@ -191,6 +195,12 @@ func (c *checker) checkCluster(dir, name string, newest bool) {
 	}
 	if ask := s.routes(&want); newest && ask != nil {
 		c.item("http servers answer, "+want.Archive, func() []string { return one(ask()) })
+	}
+	if newest && filepath.Base(dir) == pinnedFolder {
+		c.item(name+": the agent's routes and error codes", func() []string { return one(s.callSealRoutes()) })
+	}
+	if newest && want.Archive == "bolt" {
+		c.item(name+": a lone voter", func() []string { return one(s.askLoneVoter()) })
 	}
 }
 

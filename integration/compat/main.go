@@ -67,10 +67,11 @@ func main() {
 	os.Exit(code)
 }
 
-// forgetSettings removes the variables that would lead the programs to a cluster or a database of the user's.
+// forgetSettings removes the variables that would lead the programs to a cluster, a Vault or a database of the user's.
 func forgetSettings() {
 	for _, variable := range os.Environ() {
-		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "CLAVIGER_") || strings.HasPrefix(name, "PG") {
+		name, _, _ := strings.Cut(variable, "=")
+		if strings.HasPrefix(name, "CLAVIGER_") || strings.HasPrefix(name, "VAULT_") || strings.HasPrefix(name, "PG") {
 			_ = os.Unsetenv(name)
 		}
 	}

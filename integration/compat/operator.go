@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -42,7 +43,7 @@ func (s *site) bootNodes() error {
 func (s *site) bootNode(i int, slot string) error {
 	disk := "disk-" + slot
 	address := "127.0.0.1:" + s.ports[strconv.Itoa(7201+i)]
-	s.env = []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_MACHINE=kds-" + slot}
+	s.env = []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_MACHINE=" + cmp.Or(s.machines[slot], "kds-"+slot)}
 	if err := errors.Join(os.MkdirAll(s.path(disk), 0o700), s.start(slot, "clavigerd-sim", "--setup", disk+"/node.yaml", "--door", address)); err != nil {
 		return err
 	}

@@ -1,11 +1,16 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"path/filepath"
 	"slices"
+
+	"filippo.io/age"
 )
 
 // pinnedFolder has a cluster, and a program that uses the root package: its source, its pin, and the data that it has sealed.
@@ -22,19 +27,23 @@ func (s *site) recordSealedData(want *clusterCase) error {
 	if err := s.pinLedger(); err != nil {
 		return err
 	}
-	if err := s.sealWithVersion(want, "1"); err != nil {
+	if err := s.sealWithVersion("1"); err != nil {
 		return err
 	}
-	if err := errors.Join(s.claviger(nil, rotation(ledgerPolicy)...), s.sealWithVersion(want, "2")); err != nil {
+	if err := errors.Join(s.claviger(nil, rotation(ledgerPolicy)...), s.sealWithVersion("2")); err != nil {
 		return err
 	}
 	if err := s.recoverOnce(want); err != nil {
 		return err
 	}
-	if err := errors.Join(s.claviger(nil, rotation(ledgerPolicy)...), s.sealWithVersion(want, "3")); err != nil {
+	if err := errors.Join(s.claviger(nil, rotation(ledgerPolicy)...), s.sealWithVersion("3")); err != nil {
 		return err
 	}
-	want.About = "a program with a pin has sealed data before and after a recovery"
+	want.About = "a program with a pin, and an agent, have sealed data before and after a recovery"
+	if err := errors.Join(s.rememberSealedData(want), s.keepTokens(want), s.keepMinimums(want)); err != nil {
+		return err
+	}
+	s.end(true, sealAgent)
 
 	const ofHolds = "holds of sealed data"
 	if err := s.remember(want, ofHolds, []string{"versions"}, signed([]string{"key", "inventory", ledgerPolicy}, "alice")...); err != nil {
@@ -65,12 +74,91 @@ func (s *site) pinLedger() error {
 	return s.saveOutput(pinFile, signed([]string{"policy", "show", ledgerPolicy, "--pin"})...)
 }
 
+func (s *site) pinnedPolicy() (string, error) {
+	var pin struct{ Policy string }
+	err := s.load(pinFile, &pin)
+	return pin.Policy, err
+}
+
 // sealWithVersion seals data with the policy's current key version, which the caller names.
-func (s *site) sealWithVersion(want *clusterCase, version string) error {
+func (s *site) sealWithVersion(version string) error {
 	if _, err := s.runLedger([]string{"CLAVIGER_MACHINE=laptop"}, "seal", version); err != nil {
 		return err
 	}
-	return s.remember(want, "blob, stream and key of version "+version, []string{"blob", "stream_sha256", "key"}, "unseal", version)
+	return errors.Join(s.sealWithAgent(version), s.encryptAsOutsider(version))
+}
+
+// encryptAsOutsider encrypts a file with age, for the program's identity "inbox".
+func (s *site) encryptAsOutsider(version string) error {
+	policy, err := s.pinnedPolicy()
+	if err != nil {
+		return err
+	}
+	args := signed([]string{"key", "public", "--policy", policy, "--app", ledgerProgram, "--name", "inbox", "--key-version", version, "--age"})
+	printed, err := s.c.output(s.dir, nil, filepath.Join(s.bin, "claviger"), args...)
+	if err != nil {
+		return err
+	}
+	recipients, err := age.ParseRecipients(bytes.NewReader(printed))
+	if err != nil {
+		return err
+	}
+	var encrypted bytes.Buffer
+	w, err := age.Encrypt(&encrypted, recipients...)
+	if err != nil {
+		return err
+	}
+	_, err = io.WriteString(w, "encrypted for version "+version)
+	return errors.Join(err, w.Close(), os.WriteFile(s.path(version+".age"), encrypted.Bytes(), 0o600))
+}
+
+// rememberSealedData has the program and the agent open the data of each version, which includes each other's blobs.
+func (s *site) rememberSealedData(want *clusterCase) error {
+	ofBoth := []string{"blob", "agent_blob", "outdated", "key"}
+	for _, version := range []string{"1", "2", "3"} {
+		of := "blobs, stream and keys of version " + version
+		err := errors.Join(
+			s.remember(want, of, append(ofBoth, "stream_sha256", "age_file"), "unseal", version),
+			s.remember(want, of, ofBoth, "agent-unseal", version),
+		)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepMinimums keeps the cluster file for a build in the second epoch, and two copies that require a node policy which the cluster lacks.
+// A client refuses the nodes, unless that node policy is of an earlier epoch than theirs.
+func (s *site) keepMinimums(want *clusterCase) error {
+	const of = "minimums of a cluster file"
+	if err := s.claviger(nil, signed([]string{"cluster", "policy", "--renew"}, "operator.key")...); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Mkdir(s.path("build"), 0o700), s.saveOutput("build/cluster.json", signed([]string{"cluster", "status", "--pin"})...)); err != nil {
+		return err
+	}
+	var file object
+	if err := s.load("build/cluster.json", &file); err != nil {
+		return err
+	}
+	if minimums := (object{"min_epoch": 2.0, "min_node_policy": 2.0, "min_node_policy_epoch": 2.0}); !within(minimums, file) {
+		return fmt.Errorf("cluster status --pin prints %s, want %s", asJSON(file), asJSON(minimums))
+	}
+	file["min_node_policy"] = 9
+	for folder, epoch := range map[string]int{"superseded": 1, "ahead": 2} {
+		file["min_node_policy_epoch"] = epoch
+		if err := errors.Join(os.Mkdir(s.path(folder), 0o700), os.WriteFile(s.path(folder+"/cluster.json"), asJSON(file), 0o600)); err != nil {
+			return err
+		}
+	}
+	derive := func(folder string) []string {
+		return signed(slices.Concat([]string{"key"}, want.Keys[0].Args, []string{"--generation", "1", "--cluster", folder + "/cluster.json"}))
+	}
+	err := errors.Join(s.remember(want, of, []string{"key"}, derive("build")...), s.remember(want, of, []string{"key"}, derive("superseded")...))
+	refused := reading{Of: of, Args: derive("ahead"), Refused: true}
+	want.Readings = append(want.Readings, refused)
+	return errors.Join(err, asError(s.compareReadings([]reading{refused})))
 }
 
 // unsealVersion opens the data of one key version, as the program's next build on another machine.

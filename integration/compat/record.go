@@ -123,11 +123,14 @@ func (c *checker) recordData(dir string) error {
 	if err := os.MkdirAll(filepath.Join(dir, "derive"), 0o755); err != nil {
 		return err
 	}
-	published := filepath.Join(c.root, "docs", "reference", "vectors", "derivation.json")
+	published := filepath.Join(c.root, publishedVectors, "derivation.json")
 	if err := copyTree(filepath.Join(dir, "derive", "vectors.json"), published); err != nil {
 		return err
 	}
 	if err := c.probe("derive", "write", filepath.Join(dir, "derive")); err != nil {
+		return err
+	}
+	if err := copyTree(filepath.Join(dir, vectorsFolder), filepath.Join(c.root, publishedVectors)); err != nil {
 		return err
 	}
 	if before, err := c.newestData("store"); err == nil {
@@ -260,17 +263,19 @@ func (s *site) recordCluster(kind, dir string) (err error) {
 	case "file":
 		err = errors.Join(s.govern(want), s.governMachines(want), s.bindFunctions(want), s.changeOperator(), s.changePolicy(want), s.plannedStop(want))
 	case "remote":
-		err = errors.Join(s.useApp(want), s.nameWrapped(want))
+		err = errors.Join(s.useApp(want), s.nameWrapped(want), s.keepLeaveOnStop(want, true), s.stopAllBut("a"))
 	case "backups":
 		err = s.keepBackups(want)
 	case postgresFolder:
 		err = s.keepDatabase(want)
 	case "snapshot":
-		err = errors.Join(s.govern(want), s.governMachines(want), s.bindFunctions(want), s.setQuotas(want), s.useGuest(want, nil), s.leaveJoinKey(want), s.leaveSnapshot(want))
+		err = errors.Join(s.govern(want), s.governMachines(want), s.bindFunctions(want), s.setQuotas(want), s.useGuest(want, nil), s.leaveJoinKey(want), s.leaveSnapshot(want),
+			s.keepLeaveOnStop(want, true))
 	case "recovered":
-		err = errors.Join(s.team(), s.useGuest(want, func() error { return s.recoverOnce(want) }), s.countReleases(want))
+		err = errors.Join(s.team(), s.claviger(nil, setLeaveOnStop("--off")...), s.useGuest(want, func() error { return s.recoverOnce(want) }),
+			s.keepLeaveOnStop(want, false), s.countReleases(want))
 	case "disabled":
-		err = errors.Join(s.team(), s.allowAWS(want), s.leaveDisabled(want))
+		err = errors.Join(s.team(), s.allowAWS(want), s.leaveDisabled(want), s.leaveRevocations(want))
 	case secondRootFolder:
 		err = s.rotateAfterRecovery(want)
 	case "rotated":

@@ -32,9 +32,11 @@ func (s *site) changeAfterSnapshot(want *clusterCase) error {
 		return append(g.command("run"), "--key", name+"="+name+".key,record="+name+".record")
 	}
 	lost := func(kind string) []any { return []any{map[string]any{"kind": kind}} }
+	operatorTasks := []any{object{"command": []any{"team", "later"}}, object{"command": []any{"leave-on-stop"}}}
 	want.Repair = []reading{
 		{Args: withRecord("after"), Refused: true},
-		{Args: signed([]string{"repair", "--journal", "operator.key.journal"}), Want: map[string]any{"todo": []any{map[string]any{"command": []any{"team", "later"}}}}},
+		leaveOnStopIs(true),
+		{Args: signed([]string{"repair", "--journal", "operator.key.journal"}), Want: object{"todo": operatorTasks}},
 		{Args: signed([]string{"repair", shop, "--dry-run", "--journal", "carol.journal"}, "alice"), Want: map[string]any{"steps": lost("rotate-keys"), "todo": lost("secret")}},
 		{Args: signed([]string{"repair", shop}, "alice", "bob")},
 		{Args: signed([]string{"key", "moved", shop, "program:after", "--generation", "1", "--counter", "2"}, "alice", "bob")}, // a record file cannot restore a lost hold
@@ -44,6 +46,7 @@ func (s *site) changeAfterSnapshot(want *clusterCase) error {
 		s.remember(want, ofRunKeys, nil, withRecord("before")...),
 		s.claviger(nil, "cluster", "snapshot", "production", snapshotFile, "--sim", "world.json"),
 		s.claviger(nil, signed([]string{"cluster", "team", "later", "--member", "bob.pub"}, "operator.key")...),
+		s.claviger(nil, setLeaveOnStop("--off")...),
 		s.claviger(nil, rotation(shop)...),
 		s.putSecret(shop+"/db", "db.txt", "written after the snapshot", "carol"),
 		s.remember(want, ofRunKeys, nil, withRecord("after")...),

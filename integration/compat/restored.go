@@ -25,9 +25,10 @@ func (s *site) restoreCluster(snapshot ...string) (map[string]any, error) {
 	return s.ask(signed(append(args, snapshot...), "operator.key")...)
 }
 
-// recordRestoredFolder keeps a cluster that was restored onto empty disks and repaired, and then lost power.
+// recordRestoredFolder keeps a cluster that was restored onto empty disks and repaired. Two nodes then gave up their votes, and the
+// third lost power. Only its disk is kept, which proves that nothing was lost only to a build that finds the last voters.
 func (s *site) recordRestoredFolder(dir string) error {
-	want := &clusterCase{About: "restored with 'cluster restore' from an outdated snapshot, repaired, and ended at once", Recoveries: 1}
+	want := &clusterCase{About: "restored with 'cluster restore' from an outdated snapshot, repaired, and ended at once with a lone voter", Recoveries: 1}
 	if err := s.bootstrapOverNetwork(); err != nil {
 		return err
 	}
@@ -38,21 +39,30 @@ func (s *site) recordRestoredFolder(dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.outdateSnapshot(want, g); err != nil {
+	if err := errors.Join(s.createPolicy(lostPolicy, "1", orders), s.outdateSnapshot(want, g), s.grantAndRevoke()); err != nil {
 		return err
 	}
 	s.stop(false)
 	if err := s.remove("disk-*"); err != nil {
 		return err
 	}
+	s.machines = map[string]string{"b": "kds-c", "c": "kds-b"} // so the log has a swap
 	if _, err := s.restoreCluster(snapshotFile); err != nil {
 		return err
 	}
-	if err := s.useRestoredCluster(want, g); err != nil {
+	if err := errors.Join(s.allVote("a"), s.useRestoredCluster(want, g)); err != nil {
+		return err
+	}
+	if err := errors.Join(s.copyLostRevocation(want), s.stopAllBut("a")); err != nil {
+		return err
+	}
+	// Only the lone voter has this statement.
+	if err := errors.Join(s.claviger(nil, setLeaveOnStop("--off")...), s.keepLeaveOnStop(want, false)); err != nil {
 		return err
 	}
 	s.stop(false)
 	return errors.Join(
+		s.remove("disk-b", "disk-c"),
 		s.remove("production/.gitignore", "production/*/.gitignore"),                     // they would keep keys out of this repository
 		s.remove("production/snapshots/epoch-1-*", "disk-*/log", "disk-*/data/recovery"), // they name this machine's folders
 		s.relocate(s.dir, storedSite, s.portsToStore()),

@@ -2,7 +2,9 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"strings"
 )
 
 const secondRootFolder = "second-root"
@@ -54,7 +56,32 @@ func (s *site) rotateAfterRecovery(want *clusterCase) error {
 		return err
 	}
 	s.end(true, "app")
+	if err := s.keepDiskHolder(want, g); err != nil {
+		return err
+	}
 	want.About = "the policies of an app and a guest were rotated after a recovery"
 	want.Readings = append(append(want.Readings, ofGuest.Readings...), ofApp.Readings...)
 	return s.countReleases(want)
+}
+
+// keepDiskHolder remembers the holder of a disk. A later check has the disk at another path, so it tests a copy, which must not
+// replace that holder.
+func (s *site) keepDiskHolder(want *clusterCase, g guest) error {
+	const of, disk = "holders of a disk's copies", "before.img"
+	test := g.command("disk", "test", disk, "before")
+	tested, err := s.ask(test...)
+	if err != nil {
+		return err
+	}
+	name, isDisk := strings.CutPrefix(fmt.Sprint(tested["holder"]), "disk:")
+	if !isDisk {
+		return fmt.Errorf("disk test prints the holder %v, want disk:KEY@UUID/COPY", tested["holder"])
+	}
+	held := reading{
+		Of:   of,
+		Args: signed([]string{"key", "inventory", shop}, "alice"),
+		Want: object{"versions": []any{object{"counter": 1.0, "holders": []any{object{"kind": "disk", "name": name}}}}},
+	}
+	want.Readings = append(want.Readings, held, reading{Of: of, Args: test}, held)
+	return errors.Join(asError(s.compareReadings([]reading{held})), os.Truncate(s.path(disk), storedDiskSize))
 }

@@ -33,6 +33,8 @@ type site struct {
 	procs  map[string]*process
 	server string // the folder of its PostgreSQL server, if it has one
 	store  string // the URL of the database for its app, which has files without one
+
+	machines map[string]string // by slot, for the nodes that bootNode starts on another machine than their own
 }
 
 // patience is how long the check waits for something that must happen. It is long, for machines that are busy with other work.
@@ -325,12 +327,14 @@ func (s *site) claviger(into any, args ...string) error {
 
 // ask gives the command of a reading, and returns what it says. Most are commands that print JSON. These are not:
 //
-//	run FLAGS         says which files a program of 'claviger run' finds
-//	agent FLAGS       starts 'claviger agent'
-//	vault PATH [BODY] is a request to that agent
-//	api PATH          is a GET request to 'claviger api'
-//	api-audit CURSOR  returns the audit line that follows a cursor of that server
-//	unseal VERSION    opens what the program with the pin has sealed
+//	run FLAGS            says which files a program of 'claviger run' finds
+//	agent FLAGS          starts 'claviger agent'
+//	vault PATH [BODY]    is a request to that agent
+//	api PATH             is a GET request to 'claviger api'
+//	api-audit CURSOR     returns the audit line that follows a cursor of that server
+//	unseal VERSION       opens what the program with the pin has sealed
+//	agent-unseal VERSION does the same through the agent
+//	token SOURCE         verifies a new attestation token of that program, or of the agent
 func (s *site) ask(args ...string) (said map[string]any, err error) {
 	switch args[0] {
 	case "run":
@@ -349,6 +353,10 @@ func (s *site) ask(args ...string) (said map[string]any, err error) {
 		return s.readLineAfter(args[1])
 	case "unseal":
 		return s.unsealVersion(args[1])
+	case "agent-unseal":
+		return s.unsealWithAgent(args[1])
+	case "token":
+		return nil, s.verifyNewToken(args[1])
 	}
 	err = s.claviger(&said, args...)
 	return said, err
@@ -389,7 +397,10 @@ func (s *site) noteFields(command string, out []byte) error {
 }
 
 // refused runs a command that must end with exit code 1 and say why in JSON, on standard error.
-func (s *site) refused(args ...string) error {
+func (s *site) refused(args ...string) error { return s.refusedWith(nil, args...) }
+
+// refusedWith is like refused, and also wants some members in the command's error.
+func (s *site) refusedWith(want object, args ...string) error {
 	switch args[0] {
 	case "vault":
 		if _, err := s.ask(args...); !errors.Is(err, errRefused) {
@@ -408,7 +419,14 @@ func (s *site) refused(args ...string) error {
 		return fmt.Errorf("%s: want exit code 1: %v: %s", commandIn(args), err, s.c.plain(why.String()))
 	}
 	_, refusal, _ := strings.Cut(why.String(), "{") // ssh-keygen writes there too, when it signs
-	return s.noteFields(commandIn(args)+" (refused)", []byte("{"+refusal))
+	refusal = "{" + refusal
+	if len(want) > 0 {
+		var got object
+		if err := json.Unmarshal([]byte(refusal), &got); err != nil || !within(want, got) {
+			return fmt.Errorf("%s: got the error %.400s, want %s", commandIn(args), refusal, asJSON(want))
+		}
+	}
+	return s.noteFields(commandIn(args)+" (refused)", []byte(refusal))
 }
 
 // jsonFields names every field of a decoded value with the type of what is in it.

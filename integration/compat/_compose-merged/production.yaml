@@ -26,6 +26,7 @@ services:
     network_mode: bridge
     env_file: billing.env # has another MAIL_PASSWORD than web.env
     volumes: ["plugins:/plugins"]
+    x-claviger: {agent: 8201}
 
   debugger:
     image: 127.0.0.1:7400/shop/debugger:1.0

@@ -1,4 +1,4 @@
-# The usual keys of a service, and all that version 1 of a lock file records. The registry is the fake one of compose.go.
+# The usual keys of a service, and all that versions 1 and 3 add to a lock file. The registry is the fake one of compose.go.
 name: shop
 x-claviger:
   public: [TOKEN_LIFETIME]
@@ -42,7 +42,7 @@ services:
       db: {condition: service_healthy}
     configs:
       - {source: motd, target: /etc/motd}
-    x-claviger: {tls: /run/tls, tls_signal: SIGUSR1}
+    x-claviger: {tls: /run/tls, tls_signal: SIGUSR1, agent: 8200}
 
   db:
     image: 127.0.0.1:7400/shop/db:1.0
