@@ -109,7 +109,8 @@ func TestRestoreLocksNoFunctionHostOut(t *testing.T) {
 	host.bootDaemon().awaitConstraint() // it now requires the node policy that the restore loses
 
 	l.replaceMachines("a")
-	l.wantOutput(0, "fn has started with an earlier cluster file", restoreOf("monday.zip")+asAlice+asBob)
+	out := l.wantOutput(0, "fn has started with an earlier cluster file", restoreOf("monday.zip")+asAlice+asBob)
+	l.mustMatch(out, `(A build whose revocation was lost can obtain keys)`)
 	host.wantMinimums(2, 1)
 	l.wantRestarts("")
 

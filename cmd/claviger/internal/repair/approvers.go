@@ -287,8 +287,9 @@ func (c *command) checkConfirmation() error {
 	waivers := repeatFlag("--without-journal", append(slices.Clone(c.withoutJournals), "NAME"))
 	return fmt.Errorf("nothing was signed: the confirmation needs the journals of %d of the %d approvers, or a lost revocation could go unnoticed.\n"+
 		"These approvers' journals were not read: %s.\n"+
-		"Add %d more with --journal FILE. An approver who is away can send theirs, which contains no private key.\n"+
-		"Only if an approver's journal is gone, or has nothing from before the recovery, compare 'claviger policy history' with your own records, "+
-		"and then name that approver:\n  %s",
+		"Add %d more with --journal FILE. An approver who is away can send theirs, by a channel in which nobody can alter it.\n"+
+		"You can safely do without the journal of an approver who has never signed for this policy. Do without a lost journal only if you "+
+		"cannot obtain any of the others: a revocation may then stay lost, so first compare 'claviger policy history' with your own records.\n"+
+		"Name the approver in this command:\n  %s",
 		cover.needed, len(cover.approvers), strings.Join(cover.unreadApprovers(), ", "), cover.journalsStillNeeded(), c.confirmAloneCommand(waivers...))
 }

@@ -152,10 +152,10 @@ func TestRepairWhileAnApproverIsAway(t *testing.T) {
 		s.loseChanges(true, func() { s.proposeAndApprove(proposeForTwoOfThree("new")) })
 
 		out := s.mustRun("repair --all --key bob --out repair.json", "More approvers must sign")
-		out = s.mustRun(printedRepair(out, carol), "1 more must be read, of the approvers", "If no further journal exists")
-		withoutFurtherJournal, _, _ := strings.Cut(out, "Otherwise, this round goes on")
-		out = s.mustRun(printedRepair(withoutFurtherJournal, carol), "More approvers must sign")
-		s.expectExit(1, printedRepair(out, "bob"), "can send theirs", "--without-journal NAME")
+		carolsCommand := strings.TrimSpace(printedRepair(out, carol))
+		s.mustRun(carolsCommand, "1 more must be read, of the approvers", "repeat your command with --confirm")
+		out = s.mustRun(carolsCommand+" --confirm", "More approvers must sign")
+		s.expectExit(1, printedRepair(out, "bob"), "who has never signed", "--without-journal NAME")
 		upToTheName, _, _ := strings.Cut(s.output.String(), "NAME")
 		s.mustRun(printedRepair(upToTheName, "bob")+"carol", "The policy is confirmed")
 		if s.requestKey("old", 1) != "" || s.requestKey("new", 1) == "" {

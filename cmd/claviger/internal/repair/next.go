@@ -20,7 +20,7 @@ import (
 const keyPlaceholder = "YOUR_KEY"
 
 // adviceOnSkippedSteps is for an approver who was absent when the others answered. Only their journals have the answers.
-const adviceOnSkippedSteps = "They should see the same steps as you. If they do not, they have skipped one of these statements earlier, " +
+const adviceOnSkippedSteps = "If their plan lacks one of your steps, they have skipped that statement earlier, " +
 	"and you must agree: either they add --repeat with its id, or you add --skip."
 
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
@@ -202,7 +202,7 @@ func (c *command) setNextAction(sawHolders bool) {
 	case len(r.Questions) > 0 || len(r.Tasks) > 0:
 		r.Next = "Resolve the items above, and run the command again."
 	case r.AwaitsAllStarted:
-		r.Next = c.policyArticle() + " policy is confirmed, and workloads get their keys and secrets again.\n" +
+		r.Next = c.policyArticle() + " policy is confirmed, and workloads can read secrets and seal again.\n" +
 			"Ask an operator to take a new snapshot, because the one from the restore lacks this repair.\n" +
 			"One step is left. Only when every workload has started and used its keys since the recovery, run:" + c.roundCommand("--all-started")
 	case !sawHolders:
@@ -232,10 +232,10 @@ func (c *command) adviceBeforeConfirmation() string {
 	if journalsNeeded > 0 && wroteOutFile {
 		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
 		const format = "Other approvers' journals may have more lost statements: %d more must be read, of the approvers %s.\n" +
-			"One who is away can send theirs, for --journal. If no further journal exists, start the workloads, and continue with:%s\n" +
-			"Otherwise, this round goes on. %s"
+			"One who is away can send theirs, for --journal. If you can obtain no further journal, resolve any items above, " +
+			"start the workloads, and repeat your command with --confirm.\n%s"
 		unread := strings.Join(c.coverage.unreadApprovers(), ", ")
-		return fmt.Sprintf(format, journalsNeeded, unread, c.roundCommand("--confirm"), c.handOffAdvice(approversNeeded))
+		return fmt.Sprintf(format, journalsNeeded, unread, c.handOffAdvice(approversNeeded))
 	}
 	othersMayKnow := c.report.hasOpenQuestions() && len(c.report.UnreadJournals) > 0
 	if c.all && wroteOutFile && othersMayKnow {

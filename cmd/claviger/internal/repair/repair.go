@@ -109,7 +109,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.BoolVar(&c.allStarted, "all-started", false,
 		"declare that every workload has started and used its keys since the recovery, which ends the repair")
 	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil,
-		"`name` of an approver whose journal is gone or who has never signed, to confirm without it; may be repeated")
+		"`name` of an approver who has never signed, or as a last resort of one whose journal is gone, to confirm without that journal; may be repeated")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false,
 		"repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
