@@ -101,12 +101,14 @@ func TestStoppedNodesDoNotWaitForEachOther(t *testing.T) {
 }
 
 // If c is really joining, it may become a fourth voter, beside another slot's previous boot. Only two are known to be healthy.
-func TestStoppedNodeBesideAnotherSlotsBootNeedsACleanStop(t *testing.T) {
+func TestNonVoterBesideAnotherSlotsBootNeedsACleanStop(t *testing.T) {
 	t.Parallel()
-	view := departuresView("vvlll")
-	view.Voters = append(view.Voters, api.ID{99})
-	if stop, err := MayStop(view, "c", 1); err != nil || !stop.May || !stop.NeedsCleanStop {
-		t.Errorf("MayStop(c) = %+v, %v; want a yes for a clean stop only", stop, err)
+	for _, nodes := range []string{"vvlll", "vvjll"} {
+		view := departuresView(nodes)
+		view.Voters = append(view.Voters, api.ID{99})
+		if stop, err := MayStop(view, "c", 3); err != nil || !stop.May || !stop.NeedsCleanStop {
+			t.Errorf("%s: MayStop(c) = %+v, %v; want a yes for a clean stop only", nodes, stop, err)
+		}
 	}
 }
 

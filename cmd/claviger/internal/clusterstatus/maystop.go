@@ -167,6 +167,10 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	// slot counts even if it is still joining, because it may get its vote before it is stopped.
 	voters := max(len(c.Voters), len(c.Members)-others.nonvoters)
 	quorum := voters/2 + 1
+	needsCleanStop := others.healthy < quorum
+	if !m.Voter { // it may get its vote while another slot's previous boot still has one
+		needsCleanStop = others.healthy < max(voters, len(c.Voters)+1)/2+1
+	}
 
 	stop := Stop{Slot: slot, Leads: m.Leader, Away: others.unavailable(), Survives: max(0, others.healthy-quorum)}
 	refuse := func(reason stopReason, format string, args ...any) (Stop, error) {
@@ -187,7 +191,6 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	votingMembers, _ := c.countVoters()
 	mayNeedPreviousBoot := len(c.Voters) > votingMembers && others.healthy < quorum
 	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && !mayNeedPreviousBoot
-	quorumWithItsVote := max(voters, len(c.Voters)+1)/2 + 1 // another slot's previous boot keeps its vote
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -203,7 +206,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case isOutsideQuorum: // otherwise two stopped nodes would wait for each other
 		stop.May = true
 		stop.Reason = stopReady
-		stop.NeedsCleanStop = others.healthy < quorumWithItsVote
+		stop.NeedsCleanStop = needsCleanStop
 		return stop, nil
 	case others.healthy < quorum && !mayRelyOnLeaving:
 		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)
@@ -217,7 +220,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case unavailableAfterStop <= maxUnavailable:
 		stop.May = true
 		stop.Reason = stopReady
-		stop.NeedsCleanStop = others.healthy < quorum
+		stop.NeedsCleanStop = needsCleanStop
 		stop.OneDisk = others.healthy == 1
 		return stop, nil
 	// Too many nodes would be unavailable. The remaining cases only choose the reason.
