@@ -42,7 +42,7 @@ func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 See docs/tutorials/sealing-any-language.md, docs/tutorials/existing-service.md, and docs/how-to/kubernetes.md for --pod.
 
 With -- PROGRAM, the agent listens on loopback, and starts the program with $` + agentenv.Address + ` and $` + agentenv.Token + `, and with the
-same values in $` + agentenv.VaultAddress + ` and $` + agentenv.VaultToken + `, unless it has a Vault of its own. It forwards signals to the program, and exits with its code.
+same values in $` + agentenv.VaultAddress + ` and $` + agentenv.VaultToken + `, unless the environment names another Vault. It forwards signals to the program, and exits with its code.
 
 The agent caches responses in memory. Every 5 seconds it checks that the policy still allows this build, and clears the cache if not.
 While the cluster is unreachable, Vault's API serves from the cache for the duration of --offline, and so does unsealing. A host that cuts the

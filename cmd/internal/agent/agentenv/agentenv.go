@@ -16,7 +16,7 @@ const (
 )
 
 // Variables returns the variables to set for a program. The address is a URL, and getenv reads the program's other variables.
-// A program that has a Vault of its own keeps it, and that Vault never receives the agent's token.
+// If those name another Vault, the program keeps it, so that it does not send the agent's token there.
 func Variables(address, token string, getenv func(string) string) map[string]string {
 	variables := map[string]string{Address: address, Token: token}
 	if !hasOwnVault(getenv, address) {
@@ -42,9 +42,15 @@ func Variables(address, token string, getenv func(string) string) map[string]str
 
 // hasOwnVault reports whether a program's variables lead to a Vault other than the agent.
 func hasOwnVault(getenv func(string) string, agent string) bool {
-	configured := cmp.Or(getenv("VAULT_AGENT_ADDR"), getenv(VaultAddress)) // Vault's clients prefer the first
-	if configured == "" {
-		return getenv(VaultToken) != "" // the address is then in a file of the program
+	namesAgent := false
+	for _, name := range []string{VaultAddress, "VAULT_AGENT_ADDR", "BAO_ADDR"} {
+		switch strings.Replace(strings.TrimSuffix(getenv(name), "/"), "//localhost:", "//127.0.0.1:", 1) {
+		case "":
+		case agent:
+			namesAgent = true
+		default:
+			return true
+		}
 	}
-	return strings.Replace(strings.TrimSuffix(configured, "/"), "//localhost:", "//127.0.0.1:", 1) != agent
+	return !namesAgent && getenv(VaultToken) != "" // the address is then in a file of the program
 }

@@ -32,6 +32,8 @@ func TestProgramKeepsItsOwnVault(t *testing.T) {
 		{map[string]string{VaultAddress: "http://localhost:8300"}, ""},
 		{map[string]string{VaultAddress: "https://vault.example"}, ""},
 		{map[string]string{"VAULT_AGENT_ADDR": "http://127.0.0.1:8100"}, ""},
+		{map[string]string{"VAULT_AGENT_ADDR": "http://127.0.0.1:8200", VaultAddress: "https://vault.example"}, ""},
+		{map[string]string{"BAO_ADDR": "https://vault.example"}, ""},
 		{map[string]string{VaultToken: "own"}, ""},
 	} {
 		got := Variables("http://127.0.0.1:8200", "token", func(name string) string { return c.env[name] })
