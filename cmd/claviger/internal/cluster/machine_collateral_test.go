@@ -129,6 +129,15 @@ func TestReportVerifiesANewMachineThroughThePCCS(t *testing.T) {
 		if isRefused != (flags == nil) || !strings.Contains(out.String(), "it is not serving") {
 			t.Errorf("with the flags %q, the evidence is refused: %t\n%s", flags, isRefused, &out)
 		}
+		if strings.Contains(out.String(), "cluster.yaml") {
+			t.Errorf("the report advises cluster.yaml, which it does not read:\n%s", &out)
+		}
+	}
+
+	var out strings.Builder
+	code := clitest.Program(ReportCommand)(t.Context(), append(args, withPCCS[2:]...), nil, strings.NewReader(""), &out, &out)
+	if code != cli.ExitUsage {
+		t.Errorf("--pccs-ca without --pccs gives the exit code %d:\n%s", code, &out)
 	}
 }
 
