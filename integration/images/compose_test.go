@@ -224,7 +224,9 @@ exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --image
 	c.runScript(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
 		sed s/127.0.0.1/10.0.2.2/g claviger-dev/cluster.json >files/opt/cluster.json`)
 
-	const build = "claviger guest build --cluster claviger-dev/cluster.json --policy "
+	// The file has the minimums, so that the approver's build needs no cluster.
+	c.runAsUser("claviger cluster status --pin --cluster claviger-dev/cluster.json >cluster.json")
+	const build = "claviger guest build --cluster cluster.json --policy "
 	printed := c.runBuild(build + "dev/notes" + devApprover)
 	c.runAsUser(mustFind(c.t, printed, `(claviger policy allow .*)`))
 	putToken := mustFind(c.t, printed, `\n\n  (claviger secret put dev/notes/token .*)\n$`) // the policy has the other secret already
