@@ -21,8 +21,9 @@ const (
 	// Memory is what all large requests share. Those of up to httpserver.Own bytes need none of it, and so never wait.
 	Memory = 2 * copiesOfBody * MaxBlob
 
-	copiesOfBody = 3 // the buffer, the smaller ones that it has outgrown, and the result
-	discardTime  = 5 * time.Second
+	copiesOfBody  = 3 // the buffer, the smaller ones that it has outgrown, and the result
+	maxMemoryWait = 29 * time.Second
+	discardTime   = 5 * time.Second
 )
 
 // pace is the least speed of a client that sends or receives a body. It bounds how long a stalled client keeps memory.
@@ -39,7 +40,7 @@ type requestBody struct {
 func (b *requestBody) isLarge() bool { return b.reserved > 0 }
 
 // read waits for memory if the body is large. It reserves all of it at once, because requests that each have a part could block each other.
-func (b *requestBody) read(ctx context.Context, limit int64) ([]byte, error) {
+func (b *requestBody) read(limit int64) ([]byte, error) {
 	if b.r.ContentLength == 0 {
 		return nil, nil
 	}
@@ -52,6 +53,8 @@ func (b *requestBody) read(ctx context.Context, limit int64) ([]byte, error) {
 		if b.isLarge() {
 			return true
 		}
+		ctx, cancel := context.WithTimeout(b.r.Context(), maxMemoryWait)
+		defer cancel()
 		if b.memory.Acquire(ctx, copiesOfBody*size) != nil {
 			return false
 		}

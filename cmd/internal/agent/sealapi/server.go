@@ -43,12 +43,10 @@ func New(conn *sealing.Connection, hasToken func(*http.Request) bool) *Server {
 func (s *Server) Close() { s.names.closeAll() }
 
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), agent.MaxOutageWait)
-	defer cancel()
 	body := &requestBody{w: w, r: r, memory: s.memory}
 	defer body.release()
 
-	route, result, err := s.serve(ctx, r, body)
+	route, result, err := s.serve(r, body)
 	if err != nil {
 		body.release()
 		body.discardRest()
@@ -64,7 +62,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // serve checks everything else before it reads the body, so that a bad request takes no memory.
-func (s *Server) serve(ctx context.Context, r *http.Request, body *requestBody) (*route, []byte, error) {
+func (s *Server) serve(r *http.Request, body *requestBody) (*route, []byte, error) {
 	// Browsers send one of these headers with every POST, and other clients send neither. A page cannot know the token anyway.
 	if r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "" {
 		return nil, nil, refusalf(codeBrowser, "the agent does not answer web pages: call it from your server")
@@ -82,10 +80,13 @@ func (s *Server) serve(ctx context.Context, r *http.Request, body *requestBody) 
 	if err != nil {
 		return nil, nil, err
 	}
-	c.body, err = body.read(ctx, route.maxBody)
+	c.body, err = body.read(route.maxBody)
 	if err != nil {
 		return nil, nil, err
 	}
+	// The time for the cluster begins only now. Otherwise a long wait for memory would be reported as an outage.
+	ctx, cancel := context.WithTimeout(r.Context(), agent.MaxOutageWait)
+	defer cancel()
 	succeeded := false
 	if route.hasName {
 		keys, done, err := s.names.use(c.name)
