@@ -233,7 +233,7 @@ func (c *command) adviceBeforeConfirmation() string {
 		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
 		const format = "Other approvers' journals may have more lost statements: %d more must be read, of the approvers %s.\n" +
 			"One who is away can send theirs, for --journal. If you can obtain no further journal, resolve any items above, " +
-			"start the workloads, and repeat your command with --confirm.\n%s"
+			"start the workloads, and repeat your command with --confirm.\nOtherwise: %s"
 		unread := strings.Join(c.coverage.unreadApprovers(), ", ")
 		return fmt.Sprintf(format, journalsNeeded, unread, c.handOffAdvice(approversNeeded))
 	}
@@ -249,8 +249,8 @@ func (c *command) adviceBeforeConfirmation() string {
 
 	signsAlone := len(c.keys) >= c.threshold // so no other approver will add a journal
 	if journalsNeeded > 0 && signsAlone {
-		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s, "+
-			"or --without-journal NAME for one who has no journal.", journalsNeeded, strings.Join(c.coverage.unreadApprovers(), ", "))
+		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s. "+
+			"If you cannot obtain them, its refusal explains how to go on.", journalsNeeded, strings.Join(c.coverage.unreadApprovers(), ", "))
 	}
 	moreStepsMayFollow := slices.ContainsFunc(c.report.Tasks, mayLeadToSteps) || c.report.hasOpenQuestions()
 	if moreStepsMayFollow {
