@@ -163,6 +163,7 @@ func TestReleasedDeploymentsPlanNoChange(t *testing.T) {
 	releases := strings.Fields(readFile(t, checkout+"/integration/compat/data/releases.txt"))
 	for name, c := range map[string]struct{ commit, lastApply string }{
 		"nodes of 0.11.0, which has no guests":  {"74e410a4", "deploy/aws apply"},
+		"nodes and a guest of 0.12.0":           {"b7fe37c9", "guests="},
 		"nodes and a guest of the last release": {releases[len(releases)-1], "guests="},
 	} {
 		t.Run(name, func(t *testing.T) {
