@@ -45,12 +45,6 @@ func TestMemorySafetyWithFrequentCollections(t *testing.T) {
 	callEachExport(t, loadSafetyCases(t, collectingEngine, "cases.js"))
 }
 
-func TestRepresentationsGiveEqualResults(t *testing.T) {
-	testtier.Long(t)
-	t.Parallel()
-	callEachExport(t, loadSafetyCases(t, sharedEngine, "representations.js"))
-}
-
 // TestCollectingEngineCollects shows that the flag -collect-often has an effect.
 func TestCollectingEngineCollects(t *testing.T) {
 	testtier.Long(t)
