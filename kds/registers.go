@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/evidence"
@@ -35,7 +36,7 @@ var errHandoverRegister = api.NewProblem(api.CodeBadRequest,
 // write them.
 func changesHandoverRegister(step api.RegisterStep) bool {
 	writes := step.Kind == api.RegisterSwap || step.Kind == api.RegisterRemove
-	isHandover := strings.HasPrefix(step.Name, "enclave/app/readable-by-policy/") || step.Name == "enclave/functions/readable-by-policy"
+	isHandover := strings.HasPrefix(step.Name, register.AppHeirPrefix) || step.Name == register.FunctionsHeir
 	return writes && isHandover
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -19,7 +20,7 @@ import (
 // policy, the "heir". The register belongs to the build's own constraint, and only the operators can write it.
 //
 // The name describes the effect, so that operators see what they sign. They copy the command from a log that the host may have changed.
-const HeirRegister = "enclave/app/readable-by-policy/"
+const HeirRegister = register.AppHeirPrefix
 
 // readHeir returns the policy that operators have named for this build's data, or "".
 func (a *App) readHeir(ctx context.Context) (string, error) {

@@ -16,11 +16,12 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // HeirRegister is the name of the register in which operators name the policy that inherits the projects of a single build.
 // The register belongs to the build's constraint, and holds the policy's id. Only the cluster's operators can write it.
-const HeirRegister = "enclave/functions/readable-by-policy"
+const HeirRegister = register.FunctionsHeir
 
 // Binding is a runtime constraint, together with the keys and registers that belong to it.
 type Binding struct {

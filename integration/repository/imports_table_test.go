@@ -54,6 +54,7 @@ func groupRule(others ...string) rule {
 		"cmd/claviger/internal/access", "cmd/claviger/internal/buildmatch", "cmd/claviger/internal/gate",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/userinput", "cmd/claviger/internal/admin",
+		"cmd/claviger/internal/registers",
 	}, others...), sim: true}
 }
 
@@ -449,6 +450,7 @@ var importTable = map[string]rule{
 		"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file",
 	}},
 	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
+	"cmd/claviger/internal/registers":  {may: []string{"*", "cmd/claviger/internal/connect", "cmd/internal/cli"}},
 	"cmd/claviger/internal/collateral": groupRule(),
 	"cmd/claviger/internal/firmware":   groupRule("cmd/claviger/internal/gcefirmware"),
 	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/collateral"),
@@ -479,7 +481,7 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
-	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/cluster", "cmd/claviger/internal/repair/plan"),
+	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/repair/plan"),
 	"cmd/claviger/internal/admin": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/firmware", "cmd/claviger/internal/repair/plan",

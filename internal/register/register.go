@@ -13,3 +13,10 @@ var (
 
 // MaxReceipt is the maximum size of a receipt, in bytes.
 const MaxReceipt = 1 << 10
+
+// The names of the registers in which operators hand a build's data over to a policy. Packages app and functions document
+// them as HeirRegister.
+const (
+	AppHeirPrefix = "enclave/app/readable-by-policy/"
+	FunctionsHeir = "enclave/functions/readable-by-policy"
+)

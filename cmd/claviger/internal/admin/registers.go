@@ -4,9 +4,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
@@ -50,7 +50,7 @@ func Confirm(which string, c Confirmation) Change {
 		if c.Register != "" {
 			return &Draft{Statement: st, Says: says}, nil
 		}
-		unopened, err := cluster.FindUnopened(ctx, v, constraint)
+		unopened, err := registers.FindUnopened(ctx, v, constraint)
 		if err != nil {
 			return nil, err
 		}
@@ -82,7 +82,7 @@ func AcceptBackup(which, file string, m *backup.Manifest) Change {
 				waitingHashes = append(waitingHashes, st.Accept)
 			}
 		}
-		acceptance, err := cluster.AcceptAll(ctx, v, m, waitingHashes...)
+		acceptance, err := registers.AcceptAll(ctx, v, m, waitingHashes...)
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +102,7 @@ func AcceptBackup(which, file string, m *backup.Manifest) Change {
 // the backup's states. LoadBackup returns their description.
 func (s *Session) LoadBackup(ctx context.Context, st *govern.Statement, file string, m *backup.Manifest) (says []string, err error) {
 	err = s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
-		acceptance, err := cluster.AcceptAll(ctx, v, m, st.Accept)
+		acceptance, err := registers.AcceptAll(ctx, v, m, st.Accept)
 		if err != nil {
 			return err
 		}

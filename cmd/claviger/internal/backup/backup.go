@@ -18,9 +18,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
@@ -37,23 +37,23 @@ func Command(s *cli.Streams) *cobra.Command {
 
 // report describes a backup. It is the result of all three commands.
 type report struct {
-	File        string           `json:"file"`
-	Of          string           `json:"of"`
-	Constraint  string           `json:"constraint"`
-	Moment      time.Time        `json:"moment"`
-	Stores      int              `json:"stores"`
-	Bytes       int64            `json:"bytes"`
-	LeftOut     []backup.Left    `json:"left_out,omitempty"`
-	Others      []string         `json:"of_other_apps,omitempty"` // stores in the database that are named like the app's, but are not its own
-	Signed      *bool            `json:"signed,omitempty"`        // the enclave's signature is valid; absent if no cluster was asked
-	Changed     []cluster.Behind `json:"changed,omitempty"`       // the stores that differ from their rollback registers
-	Doubt       string           `json:"doubt,omitempty"`         // why data that the app encrypted itself may be unreadable
-	Recovered   bool             `json:"recovered,omitempty"`     // the cluster has been recovered, so Changed may be incomplete
-	Unconfirmed bool             `json:"unconfirmed,omitempty"`   // the recovery lost entries, and the registers are not confirmed yet
-	Directory   string           `json:"directory,omitempty"`     // the directory that the backup was restored to
-	Database    string           `json:"database,omitempty"`      // the database that it was restored to, without role and password
-	Node        string           `json:"node,omitempty"`          // the function host that it was restored to
-	Next        []string         `json:"next"`                    // advice on what to do next
+	File        string             `json:"file"`
+	Of          string             `json:"of"`
+	Constraint  string             `json:"constraint"`
+	Moment      time.Time          `json:"moment"`
+	Stores      int                `json:"stores"`
+	Bytes       int64              `json:"bytes"`
+	LeftOut     []backup.Left      `json:"left_out,omitempty"`
+	Others      []string           `json:"of_other_apps,omitempty"` // stores in the database that are named like the app's, but are not its own
+	Signed      *bool              `json:"signed,omitempty"`        // the enclave's signature is valid; absent if no cluster was asked
+	Changed     []registers.Behind `json:"changed,omitempty"`       // the stores that differ from their rollback registers
+	Doubt       string             `json:"doubt,omitempty"`         // why data that the app encrypted itself may be unreadable
+	Recovered   bool               `json:"recovered,omitempty"`     // the cluster has been recovered, so Changed may be incomplete
+	Unconfirmed bool               `json:"unconfirmed,omitempty"`   // the recovery lost entries, and the registers are not confirmed yet
+	Directory   string             `json:"directory,omitempty"`     // the directory that the backup was restored to
+	Database    string             `json:"database,omitempty"`      // the database that it was restored to, without role and password
+	Node        string             `json:"node,omitempty"`          // the function host that it was restored to
+	Next        []string           `json:"next"`                    // advice on what to do next
 
 	sharedRegister bool // one rollback register covers all projects
 }
@@ -282,7 +282,7 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 				if err := b.Load(); err != nil {
 					return err
 				}
-				cluster.AllowForStores(cmd, &f, b.Manifest)
+				registers.AllowForStores(cmd, &f, b.Manifest)
 				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) error {
 					return v.compareWithCluster(ctx, c, b.Manifest)
 				})

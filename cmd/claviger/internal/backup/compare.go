@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
@@ -14,11 +14,11 @@ import (
 // compareWithCluster verifies the backup's signature, and adds to the report what the cluster knows about the backup's
 // stores.
 func (v *report) compareWithCluster(ctx context.Context, c *connect.View, m *backup.Manifest) (err error) {
-	v.Changed, err = cluster.Compare(ctx, c, m)
+	v.Changed, err = registers.Compare(ctx, c, m)
 	if err != nil {
 		return err
 	}
-	v.Doubt, err = cluster.DoubtAppKeys(ctx, c, m)
+	v.Doubt, err = registers.DoubtAppKeys(ctx, c, m)
 	if err != nil {
 		return err
 	}

@@ -4,14 +4,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 )
 
 func TestCheckWarnsOfUnknownWritesAfterRecovery(t *testing.T) {
 	for name, v := range map[string]*report{
 		"before the confirmation":  {Recovered: true, Unconfirmed: true},
 		"after the confirmation":   {Recovered: true},
-		"ahead of their registers": {Recovered: true, Changed: []cluster.Behind{{Version: 4, Newer: true}}},
+		"ahead of their registers": {Recovered: true, Changed: []registers.Behind{{Version: 4, Newer: true}}},
 	} {
 		text := v.describeChanges() + "\n" + strings.Join(v.restoreAdvice(), "\n")
 		if !strings.Contains(text, "cannot know of later writes") || strings.Contains(text, "0 stores") || strings.Contains(text, "loss of later changes") {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/backup"
@@ -129,7 +130,7 @@ func (h *managedHost) verifyBackup(ctx context.Context, b *backup.Backup, v *rep
 		return err
 	}
 	return h.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
-		v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
+		v.Changed, err = registers.Compare(ctx, c, b.Manifest)
 		v.Signed = new(err == nil) // Compare also verifies the signature
 		return err
 	})

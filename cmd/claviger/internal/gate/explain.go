@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -24,7 +24,7 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		}
 		return []string{fmt.Sprintf("creates key version %d; earlier versions remain available", st.Counter)}
 	case govern.ConfirmRegisters:
-		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
+		says := registers.Describe(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
 			says = append(says,
 				"certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",

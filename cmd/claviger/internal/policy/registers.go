@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	clustercmd "github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/govern"
@@ -19,10 +19,10 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var name, acceptAll string
 	var confirm bool
-	var accept clustercmd.StateFlag
+	var accept registers.StateFlag
 	cmd := &cobra.Command{
 		Use: "registers POLICY", Short: "Show or confirm a policy's rollback registers, or accept a restored backup",
-		Long: clustercmd.WhatConfirming + `
+		Long: registers.WhatConfirming + `
 
 --confirm without --name also unblocks the policy's secrets and certificates, so do it last. First run
 'claviger repair', store any lost secrets again, and start every app and function host.
@@ -34,7 +34,7 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
   claviger policy registers acme/orders --name orders --accept 91c0… --key ~/.ssh/id_ed25519 --cluster cluster.json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := errors.Join(clustercmd.CheckRegisterName(name), accept.Check(name, confirm)); err != nil {
+			if err := errors.Join(registers.CheckName(name), accept.Check(name, confirm)); err != nil {
 				return err
 			}
 			if acceptAll != "" {
@@ -60,8 +60,8 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 	flags := cmd.Flags()
 	flags.StringVar(&name, "name", "", "`name` of one register")
 	flags.BoolVar(&confirm, "confirm", false, "declare that the registers hold the latest state")
-	flags.Var(&accept, "accept", clustercmd.AcceptHelp)
-	flags.StringVar(&acceptAll, "accept-all", "", clustercmd.AcceptAllHelp)
+	flags.Var(&accept, "accept", registers.AcceptHelp)
+	flags.StringVar(&acceptAll, "accept-all", "", registers.AcceptAllHelp)
 	f.Register(s, flags)
 	return cmd
 }
@@ -72,7 +72,7 @@ func (f *StepFlags) readBackup(cmd *cobra.Command, file string) (*backup.Manifes
 	if err != nil {
 		return nil, err
 	}
-	clustercmd.AllowForStores(cmd, &f.cluster, m)
+	registers.AllowForStores(cmd, &f.cluster, m)
 	return m, nil
 }
 
@@ -109,5 +109,5 @@ func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Fl
 	if err != nil {
 		return err
 	}
-	return clustercmd.ShowRegisters(cmd, s, cluster, constraint, name)
+	return registers.Show(cmd, s, cluster, constraint, name)
 }

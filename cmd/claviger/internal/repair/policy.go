@@ -11,11 +11,11 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -176,7 +176,7 @@ func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == plan.L
 
 // readProgress asks the cluster whether the policy still awaits --confirm or --all-started.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
-	unopened, err := cluster.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
+	unopened, err := registers.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
 	if err != nil {
 		return err
 	}

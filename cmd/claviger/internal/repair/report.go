@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -38,7 +38,7 @@ type report struct {
 	Next             string        `json:"next"`
 
 	advice         string // Next, without what has happened
-	unopened       cluster.Unopened
+	unopened       registers.Unopened
 	connection     []string // flags that select the cluster
 	seesEverything bool     // every statement is in a journal that was read
 }

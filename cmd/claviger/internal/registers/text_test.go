@@ -1,11 +1,10 @@
-package cluster
+package registers
 
 import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/app"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -14,13 +13,13 @@ import (
 func TestHandoverIsNotDescribedAsABackup(t *testing.T) {
 	t.Parallel()
 	id := api.ID{1}
-	for name, what := range map[string]string{app.HeirRegister + "notes": "the app notes", functions.HeirRegister: "all projects of function hosts"} {
-		says := strings.Join(RegistersText(name, "C:4fe6", id, 0), "\n")
+	for name, what := range map[string]string{register.AppHeirPrefix + "notes": "the app notes", register.FunctionsHeir: "all projects of function hosts"} {
+		says := strings.Join(Describe(name, "C:4fe6", id, 0), "\n")
 		if !strings.Contains(says, what) || !strings.Contains(says, "can READ all of it") || !strings.Contains(says, "claviger policy show "+id.String()) || strings.Contains(says, "as the latest") {
 			t.Errorf("the text of a handover lacks a warning, or describes a backup: %s", says)
 		}
 	}
-	if says := strings.Join(RegistersText("notes/store/", "C:4fe6", id, 3), "\n"); strings.Contains(says, "READ") || !strings.Contains(says, "as the latest") {
+	if says := strings.Join(Describe("notes/store/", "C:4fe6", id, 3), "\n"); strings.Contains(says, "READ") || !strings.Contains(says, "as the latest") {
 		t.Errorf("the text of a backup does not describe only a backup: %s", says)
 	}
 }

@@ -1,4 +1,4 @@
-package cluster
+package registers
 
 import (
 	"context"
@@ -112,11 +112,11 @@ func (u Unopened) Warning() []string {
 	if u.Stores > 0 {
 		lines = append(lines, "the count includes registers that belong to no store, and unchanged stores of workloads of release 0.10.0 or older")
 	}
-	return append(lines, unopenedWarning...)
+	return append(lines, UnopenedWarning...)
 }
 
-// unopenedWarning is the part of a Warning that does not depend on the count.
-var unopenedWarning = []string{
+// UnopenedWarning is the part of a Warning that does not depend on the count.
+var UnopenedWarning = []string{
 	"a store with lost writes that opens only after the confirmation stays closed until it is accepted. Its data stays intact, and its error has the command",
 	"the cluster cannot count stores that were created in the lost entries, and a backup or another read-only opening updates no register",
 	"so start every app and function host first. With release 0.10.0 or older, also call each project and open each map",

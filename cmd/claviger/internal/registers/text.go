@@ -1,0 +1,80 @@
+// Package registers has what the commands of operators and approvers share about rollback registers: the texts that signers
+// review, the comparison of a backup with its registers, and the count of stores that a recovery has left unopened.
+package registers
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// WhatConfirming is the help text that explains rollback registers, and what it means to confirm or accept them.
+const WhatConfirming = `A rollback register records the latest version of an enclave's store. After a recovery with --accept-lost-entries,
+registers may be outdated, so the cluster does not trust them until they are confirmed. A store with newer data confirms
+its register when it opens. First repeat any lost statements, such as rotations and handovers, then start every app and
+function host, which open their stores. Only then use --confirm for the rest. Confirming declares a register current:
+a newer store then stays closed until it is accepted with --accept, which loses none of its data.
+
+A store restored from a backup is refused, because it looks like a rollback attack. If the backup is the only copy left,
+--accept-all resets the registers of all its stores. --accept resets one register to the digest shown in the refusal.
+Everything written after the backup is permanently lost.`
+
+// Describe describes a statement about the rollback registers of an owner, which is a constraint or a policy. An
+// empty name means all of the owner's registers. If accept is zero, the statement confirms the registers. Any other value
+// of accept has a meaning that depends on name:
+//
+//   - If name is empty, accept is the hash of a backup's list of states.
+//   - For a handover register, accept is the policy to which a workload's data migrates.
+//   - For any other register, accept is the state that replaces the given version.
+func Describe(name, owner string, accept api.ID, version uint64) []string {
+	if accept.IsZero() {
+		return confirmationText(name, owner)
+	}
+	if name == "" {
+		return []string{
+			"the registers of " + owner + " are reset to the states in a backup whose manifest has hash " + accept.String(),
+			"to review the manifest and sign, run the command that created this statement with the same backup: --accept-all BACKUP",
+		}
+	}
+	if data, isHandover := handoverSubject(name); isHandover {
+		return []string{
+			fmt.Sprintf("migrates %s, build %s, to policy %s", data, owner, accept),
+			"EVERY build that this policy allows can READ all of it: see 'claviger policy show " + accept.String() + "'",
+		}
+	}
+
+	current := fmt.Sprintf("this discards its current version %d", version)
+	if version == 0 {
+		current = "it was never used: if that is unexpected, check the name and the constraint"
+	}
+	return []string{
+		fmt.Sprintf("register %s of %s accepts state %s as the latest", name, owner, accept),
+		current,
+		"ALL data written after this state is permanently lost",
+	}
+}
+
+// confirmationText describes the confirmation of one register, or of all registers if name is empty.
+func confirmationText(name, owner string) []string {
+	const newer = "a store that is newer stays closed from then on, until it is accepted"
+	if name != "" {
+		return []string{fmt.Sprintf("register %s of %s is confirmed as current", name, owner), newer}
+	}
+	return []string{
+		fmt.Sprintf("the registers of %s are confirmed as current, and unknown registers count as new", owner),
+		newer,
+		"each program key keeps the version that the cluster has recorded",
+	}
+}
+
+// handoverSubject reports whether name is a special register that hands a workload's data over to a policy. If so, it
+// also describes that data.
+func handoverSubject(name string) (data string, isHandover bool) {
+	if name == register.FunctionsHeir {
+		return "all projects of function hosts", true
+	}
+	appName, isHandover := strings.CutPrefix(name, register.AppHeirPrefix)
+	return "the data of the app " + appName, isHandover
+}
