@@ -17,8 +17,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
@@ -167,7 +167,7 @@ func (s *recoverySite) generateSSHKeys(names ...string) {
 			if out, err := exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", s.pathOf(name)).CombinedOutput(); err != nil {
 				s.t.Fatalf("ssh-keygen: %v: %s", err, out)
 			}
-			key, err := cluster.ReadSSHKey(&cli.Streams{}, s.pathOf(name+".pub"))
+			key, err := files.ReadSSHKey(&cli.Streams{}, s.pathOf(name+".pub"))
 			if err != nil {
 				s.t.Fatal(err)
 			}

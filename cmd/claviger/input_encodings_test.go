@@ -14,7 +14,7 @@ import (
 	"testing"
 	"unicode/utf16"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
@@ -159,7 +159,7 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 func TestKeyFilesAreReadInAnyEncoding(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "key")
-	public, err := cluster.WriteOperator(name)
+	public, err := files.WriteOperator(name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,7 +171,7 @@ func TestKeyFilesAreReadInAnyEncoding(t *testing.T) {
 		if err := os.WriteFile(name, save(original), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for what, read := range map[string]func(*cli.Streams, string) (ed25519.PrivateKey, error){"operator": cluster.ReadOperator, "owner": fn.ReadOwner} {
+		for what, read := range map[string]func(*cli.Streams, string) (ed25519.PrivateKey, error){"operator": files.ReadOperator, "owner": fn.ReadOwner} {
 			key, err := read(&cli.Streams{}, name)
 			if takes := how == "as it is" || strings.Contains(textForms, how+", "); takes && err != nil {
 				t.Errorf("read the %s key (%s): %v", what, how, err)

@@ -447,7 +447,7 @@ var importTable = map[string]rule{
 	"cmd/claviger":                    {may: append([]string{"cmd/claviger/internal/connect", "cmd/claviger/internal/manpage", "*", "internal/sim/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/jsonlines": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/files": {may: []string{
-		"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file",
+		"attest", "attest/paste", "cmd/internal/cli", "kds/api", "kds/govern",
 	}},
 	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
 	"cmd/claviger/internal/registers":  {may: []string{"*", "cmd/claviger/internal/connect", "cmd/internal/cli"}},

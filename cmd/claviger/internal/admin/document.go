@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/kds/govern"
@@ -37,7 +37,7 @@ func checkNewSigners(old, d *govern.Document) error {
 		if err != nil {
 			return err
 		}
-		if err := cluster.CheckNewSSHKey(key); err != nil {
+		if err := files.CheckNewSSHKey(key); err != nil {
 			return &cli.UsageError{Err: err}
 		}
 	}

@@ -19,8 +19,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -79,7 +79,7 @@ func (f *nodeFlags) openHost(cmd *cobra.Command, s *cli.Streams, folder, localOn
 	if _, err := h.cluster.Open(); err != nil {
 		return nil, err
 	}
-	key, err := cluster.ReadOperator(s, cmp.Or(f.keyFile, filepath.Join(folder, "setup.key")))
+	key, err := files.ReadOperator(s, cmp.Or(f.keyFile, filepath.Join(folder, "setup.key")))
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
@@ -40,7 +41,7 @@ func newRunningCluster(t *testing.T) *runningCluster {
 	g := &runningCluster{newGenesisFixtureIn(t, dir, world)}
 	var private []ed25519.PrivateKey
 	for i := range g.keys {
-		key, err := ReadOperator(&cli.Streams{}, g.keyFile(i))
+		key, err := files.ReadOperator(&cli.Streams{}, g.keyFile(i))
 		if err != nil {
 			t.Fatal(err)
 		}

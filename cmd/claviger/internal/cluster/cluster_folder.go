@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
@@ -67,7 +68,7 @@ func (t *Folder) Open(s *cli.Streams, dir string) error {
 	}
 	t.Streams = s
 	t.Dir = dir
-	key, err := ReadOperator(s, cmp.Or(t.KeyFile, filepath.Join(dir, setupKeyFile)))
+	key, err := files.ReadOperator(s, cmp.Or(t.KeyFile, filepath.Join(dir, setupKeyFile)))
 	if err != nil {
 		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written, and your key with --management-key", err)
 	}

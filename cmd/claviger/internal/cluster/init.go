@@ -176,7 +176,7 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 	}
 	if f.moves > 0 {
 		var public string
-		public, plan.joinKey = NewKey()
+		public, plan.joinKey = files.NewKey()
 		moves, err := ParseAllowance("the join key", public, "--moves", f.moves)
 		if err != nil {
 			return nil, err

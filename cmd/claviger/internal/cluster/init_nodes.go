@@ -67,7 +67,7 @@ func hostPort(host string, port int) string { return net.JoinHostPort(host, strc
 
 // folderFiles returns the files of the new cluster folder. It generates the setup key.
 func (plan *bootstrapPlan) folderFiles() []files.New {
-	public, setupKey := NewKey()
+	public, setupKey := files.NewKey()
 	spec := plan.buildSpec(public)
 	list := []files.New{
 		{Name: files.Ignore, Content: clusterspec.GitIgnore},

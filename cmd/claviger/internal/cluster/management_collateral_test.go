@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -62,7 +63,7 @@ func TestNodesRejoinWithStagedCollateral(t *testing.T) {
 	s := newSetupFixture(t)
 	a, b, c := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()
 	s.bootstrapCluster(a, b, c)
-	key, err := ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
+	key, err := files.ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
 	check(err)
 	world, err := sim.OpenWorld(s.pathOf("world.json"))
 	check(err)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/manage/managetest"
@@ -22,7 +23,7 @@ func TestStolenAdminKey(t *testing.T) {
 	s := newSetupFixture(t)
 	machines := []*setupMachine{s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()}
 	s.bootstrapCluster(machines...)
-	stolen, err := ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
+	stolen, err := files.ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
 	if err != nil {
 		t.Fatal(err)
 	}

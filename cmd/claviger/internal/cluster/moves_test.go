@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
@@ -12,7 +13,7 @@ import (
 func TestOperatorsAllowMoves(t *testing.T) {
 	t.Parallel()
 	g := newRunningCluster(t)
-	key, err := WriteOperator(g.pathOf("join.key"))
+	key, err := files.WriteOperator(g.pathOf("join.key"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -68,7 +67,7 @@ The command also generates join keys for 'claviger cluster moves'. Never use an 
 
 // readExistingKeys derives the public keys from existing secret key files. Its errors never quote a file's content.
 func (o *operatorKeys) readExistingKeys(s *cli.Streams) error {
-	key, err := ReadOperator(s, o.File)
+	key, err := files.ReadOperator(s, o.File)
 	if err != nil {
 		return err
 	}
@@ -97,7 +96,7 @@ func (o *operatorKeys) readExistingKeys(s *cli.Streams) error {
 // generateKeys writes a new operator key, and a new share key if ShareFile is set. If it cannot write the share key, it
 // removes the operator key again.
 func (o *operatorKeys) generateKeys() (err error) {
-	o.PublicKey, err = WriteOperator(o.File)
+	o.PublicKey, err = files.WriteOperator(o.File)
 	if err != nil {
 		return explainKeyExists(o.File, err)
 	}
@@ -156,34 +155,10 @@ func classicalSharesWarning(recipients []string, threshold uint64) (lines []stri
 	}
 }
 
-// WriteOperator generates an operator key, writes its seed to a new file, and returns the public key in hex.
-func WriteOperator(name string) (string, error) {
-	public, seed := NewKey()
-	return public, files.WriteNew(name, []byte(seed))
-}
-
-// NewKey generates an Ed25519 key, such as an operator key or a join key. It returns the public key in hex, and the
-// content of the secret key file.
-func NewKey() (public, file string) {
-	seed := make([]byte, ed25519.SeedSize)
-	rand.Read(seed)
-	key := ed25519.NewKeyFromSeed(seed)
-	return hex.EncodeToString(key.Public().(ed25519.PublicKey)), hex.EncodeToString(seed) + "\n"
-}
-
-// ReadOperator reads a secret key file, as WriteOperator writes it.
-func ReadOperator(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
-	seed, err := files.ReadKey(s, name, "%s is not an operator's key: want 64 hex digits, as 'claviger cluster operator-key' writes")
-	if err != nil {
-		return nil, err
-	}
-	return ed25519.NewKeyFromSeed(seed), nil
-}
-
 // ReadKeyOfOperator reads a secret key file, and checks that the key belongs to one of the operators. For the error
 // message, listedBy says where that list comes from: "statement" or "cluster".
 func ReadKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, listedBy string) (ed25519.PrivateKey, error) {
-	key, err := ReadOperator(s, name)
+	key, err := files.ReadOperator(s, name)
 	if err != nil {
 		return nil, err
 	}

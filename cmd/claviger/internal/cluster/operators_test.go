@@ -8,6 +8,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -56,7 +57,7 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := ReadOperator(&cli.Streams{}, g.keyFile(0))
+	key, err := files.ReadOperator(&cli.Streams{}, g.keyFile(0))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -25,7 +26,7 @@ func TestWrappedRecipientIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := identity.Recipient().String()
-	public, _ := NewKey()
+	public, _ := files.NewKey()
 	wrapped := regexp.MustCompile(`.{72}`).ReplaceAllString(want, "$0\r\n  ")
 	for _, row := range []string{"recipient  " + wrapped, "recipient\n" + wrapped, "recipient " + want} {
 		text := "public key " + public + "\n" + row + "\n\nthanks\n"

@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -182,7 +183,7 @@ func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	if f.setupKey == "" {
 		return nil, nil
 	}
-	key, err := ReadOperator(s, f.setupKey)
+	key, err := files.ReadOperator(s, f.setupKey)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -39,7 +40,7 @@ func TestSetupAddsNodesToAnEditedFolder(t *testing.T) {
 	wantIn(c.disk+"/node.yaml", d.String())
 	wantIn(s.pathOf("production/cluster.json"), d.setupAddress())
 
-	_, joinKey := NewKey()
+	_, joinKey := files.NewKey()
 	clitest.Write(t, s.pathOf("production/c/join.key"), joinKey)
 	s.runCluster(1, "setup @production --timeout 3s")
 	wantIn(c.disk+"/join.key", joinKey)

@@ -15,6 +15,7 @@ import (
 	"filippo.io/age"
 	"filippo.io/age/armor"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -130,7 +131,7 @@ func (m *setupMachine) openSetupClient(folder string) *MachineClient {
 	t.Helper()
 	c := NewMachineClient(m.setupAddress())
 	if folder != "" {
-		key, err := ReadOperator(&cli.Streams{}, m.fixture.pathOf(folder+"/"+setupKeyFile))
+		key, err := files.ReadOperator(&cli.Streams{}, m.fixture.pathOf(folder+"/"+setupKeyFile))
 		if err != nil {
 			t.Fatal(err)
 		}

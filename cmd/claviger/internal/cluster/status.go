@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -46,7 +47,7 @@ before the current epoch and node policy. Do not redirect the output to the file
 			var operator ed25519.PrivateKey
 			if keyFile != "" {
 				var err error
-				operator, err = ReadOperator(s, keyFile)
+				operator, err = files.ReadOperator(s, keyFile)
 				if err != nil {
 					return err
 				}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -64,7 +65,7 @@ func (f *teamFlags) replaceTeam(cmd *cobra.Command, s *cli.Streams, name string)
 	says := []string{fmt.Sprintf("team %s may have %d policies", name, f.policies)}
 	var members []govern.Key
 	for _, file := range f.members {
-		key, err := ReadSSHKey(s, file)
+		key, err := files.ReadSSHKey(s, file)
 		if err != nil {
 			return err
 		}
@@ -101,27 +102,4 @@ func (f *teamFlags) compareWithCluster(ctx context.Context, name string, members
 	}
 	f.present = present.TeamUse
 	return present.describeChange(members, f.policies)
-}
-
-// maxSSHKeyFile bounds the size of a public SSH key file, in bytes.
-const maxSSHKeyFile = 4 << 10
-
-// ReadSSHKey returns the public key of a new team member or approver. Its argument is either the key itself, or the path
-// of a .pub file.
-func ReadSSHKey(s *cli.Streams, name string) (govern.Key, error) {
-	if key, err := govern.ParseKey(name); err == nil {
-		return key, CheckNewSSHKey(key)
-	}
-	raw, err := s.ReadText(name, maxSSHKeyFile)
-	if err != nil {
-		return govern.Key{}, err
-	}
-	key, err := govern.ParseKey(string(raw))
-	if err != nil {
-		return govern.Key{}, cli.Usagef("%s: %w", name, err)
-	}
-	if err := CheckNewSSHKey(key); err != nil {
-		return govern.Key{}, cli.Usagef("%s: %w", name, err)
-	}
-	return key, nil
 }

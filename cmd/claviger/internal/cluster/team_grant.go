@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -74,7 +75,7 @@ func (g *TeamGrant) draftNext(ctx context.Context, v *connect.View) (body api.Ad
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		team := &api.Team{Name: g.Team, Policies: defaultTeamPolicies, Keys: [][]byte{g.Member.Wire}}
 		says = []string{fmt.Sprintf("the new team %s may have %d policies", g.Team, team.Policies), fmt.Sprintf("which %s can create", g.Member)}
-		return team, says, []string{"cluster", "team", g.Team, "--member", g.Member.String()}, CheckNewSSHKey(g.Member)
+		return team, says, []string{"cluster", "team", g.Team, "--member", g.Member.String()}, files.CheckNewSSHKey(g.Member)
 	}
 	if err != nil {
 		return nil, nil, nil, connect.Unreached(err)

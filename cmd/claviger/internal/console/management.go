@@ -1,8 +1,8 @@
 package console
 
 import (
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -11,7 +11,7 @@ func useManagementKey(s *cli.Streams, file string, all ...*adminClient) error {
 	if file == "" {
 		return nil
 	}
-	key, err := cluster.ReadOperator(s, file)
+	key, err := files.ReadOperator(s, file)
 	if err != nil {
 		return err
 	}

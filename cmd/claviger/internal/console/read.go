@@ -18,9 +18,9 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -82,7 +82,7 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	}
 	r.Cluster.Streams = &silent
 	if f.operator != "" {
-		r.operator, err = cluster.ReadOperator(s, f.operator)
+		r.operator, err = files.ReadOperator(s, f.operator)
 		if err != nil {
 			return nil, err
 		}

@@ -18,7 +18,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
@@ -212,7 +211,7 @@ func devTeam(approver ssh.Signer) *api.Team {
 
 // submitAsOperator signs an admin statement with the operator's key, and submits it to the cluster.
 func submitAsOperator(ctx context.Context, v *connect.View, s *cli.Streams, keyFile string, body api.AdminBody) error {
-	key, err := cluster.ReadOperator(s, keyFile)
+	key, err := files.ReadOperator(s, keyFile)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/simsite"
@@ -144,7 +143,7 @@ func simFiles(port int, aws bool) []files.New {
 	if aws {
 		image.Kind = enclave.NitroTPM
 	}
-	operator, seed := cluster.NewKey()
+	operator, seed := files.NewKey()
 	list := []files.New{{Name: "operator.key", Content: seed, Secret: true}}
 	for i, slot := range strings.Split(simSlots, "") {
 		node := simNode{

@@ -227,7 +227,7 @@ func publicKeyOfSeedFile(file []byte) api.ID {
 func (d *desiredState) findJoinKey(public api.ID) (fallback []byte) {
 	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
-		key, err := cluster.ReadOperator(d.Streams, d.path(name))
+		key, err := files.ReadOperator(d.Streams, d.path(name))
 		if err != nil {
 			continue
 		}

@@ -10,9 +10,9 @@ import (
 	"os"
 	"path"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -139,7 +139,7 @@ func (p *plan) proposeJoinKey() (public api.ID, err error) {
 	if err != nil {
 		return public, err
 	}
-	_, secret := cluster.NewKey()
+	_, secret := files.NewKey()
 	if err := clusterspec.Write(p.Dir, pendingJoinKey, []byte(secret)); err != nil {
 		return public, err
 	}
@@ -169,7 +169,7 @@ func (d *desiredState) obsoleteJoinKeyFiles(view *clusterstatus.View) (obsolete 
 	}
 	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
-		key, err := cluster.ReadOperator(d.Streams, d.path(name))
+		key, err := files.ReadOperator(d.Streams, d.path(name))
 		if err != nil {
 			continue
 		}

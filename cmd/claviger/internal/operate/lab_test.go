@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
@@ -240,7 +241,7 @@ func (l *deployment) wantNoPlan(flags string) {
 }
 
 func (l *deployment) newKey(name string) (public string) {
-	public, err := cluster.WriteOperator(l.pathOf(name))
+	public, err := files.WriteOperator(l.pathOf(name))
 	must(l.t, err)
 	return public
 }

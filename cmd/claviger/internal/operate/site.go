@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/recovery"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -82,7 +83,7 @@ func (s *site) openFolder(dir string) (err error) {
 		s.keyFiles = append(s.keyFiles, s.path(clusterspec.SetupKeyFile))
 	}
 	for _, name := range s.keyFiles {
-		key, err := cluster.ReadOperator(s.Streams, name)
+		key, err := files.ReadOperator(s.Streams, name)
 		if err != nil {
 			return fmt.Errorf(
 				"%w\nSpecify the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/nodes.md",

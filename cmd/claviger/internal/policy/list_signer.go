@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -54,7 +54,7 @@ func listForSigner(ctx context.Context, r *admin.Reader, team, signerFile string
 	}
 	report := &signerReport{Team: team, Roles: []signerRole{}, Waiting: []waitingItem{}, key: ownKey}
 	if signerFile != "" {
-		report.key, err = cluster.ReadSSHKey(r.Streams, signerFile)
+		report.key, err = files.ReadSSHKey(r.Streams, signerFile)
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
@@ -117,7 +116,7 @@ func (f *policyNewFlags) buildDocument(s *cli.Streams, name string) (*govern.Doc
 func readSSHKeys(s *cli.Streams, names []string) ([]string, error) {
 	var keys []string
 	for _, name := range names {
-		key, err := cluster.ReadSSHKey(s, name)
+		key, err := files.ReadSSHKey(s, name)
 		if err != nil {
 			return nil, err
 		}

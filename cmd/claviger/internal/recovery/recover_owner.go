@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -44,7 +45,7 @@ const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its 
 func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 	var signers []journal.Signer
 	for _, name := range f.operatorKeys {
-		key, err := cluster.ReadOperator(s, name)
+		key, err := files.ReadOperator(s, name)
 		if err != nil {
 			return nil, err
 		}
@@ -100,7 +101,7 @@ func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	paths := journalsIn(".", filepath.Dir(shareKey), filepath.Dir(target))
 	if owner, _, found := strings.Cut(filepath.Base(shareKey), "-share"); found {
 		name := filepath.Join(filepath.Dir(shareKey), owner+".key")
-		if key, err := cluster.ReadOperator(s, name); err == nil {
+		if key, err := files.ReadOperator(s, name); err == nil {
 			keys = append(keys, key.Public().(ed25519.PublicKey))
 			paths = append(paths, journal.Paths(name)...)
 		}

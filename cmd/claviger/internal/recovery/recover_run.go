@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -81,7 +82,7 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 				if err := cli.Unused(cmd, "with --from: it reads only the snapshot", "survivor", "without", "with-shares"); err != nil {
 					return err
 				}
-				if err := snapshot.Restore(s, r.from, args[0], cluster.NewKey); err != nil {
+				if err := snapshot.Restore(s, r.from, args[0], files.NewKey); err != nil {
 					return err
 				}
 			}
@@ -457,7 +458,7 @@ func (r *recoveryRun) nextCommandHint(signsNext bool) string {
 	text += "\n\nWrites after the snapshot are lost, so 'recover approve' needs: --accept-lost-entries"
 	// A join key file has the same format as an operator's key file.
 	joinKeyPath := filepath.Join(string(r.target.Folder), manageapi.JoinKeyFile)
-	if joinKey, err := cluster.ReadOperator(r.Streams, joinKeyPath); err == nil {
+	if joinKey, err := files.ReadOperator(r.Streams, joinKeyPath); err == nil {
 		text += fmt.Sprintf(" --moves-by %x --moves-allow %d", joinKey.Public(), clusterspec.DefaultMoves)
 	}
 	return text

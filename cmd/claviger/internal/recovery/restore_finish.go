@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -116,7 +117,7 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 // Otherwise 'cluster apply' would replace the valid key on the machines with a revoked one.
 func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	isInForce := func(name string) bool {
-		key, err := cluster.ReadOperator(r.Streams, name)
+		key, err := files.ReadOperator(r.Streams, name)
 		return err == nil && fmt.Sprintf("%x", key.Public()) == inForce.String()
 	}
 	var current []byte // stays nil if this copy of the folder does not have the new secret key

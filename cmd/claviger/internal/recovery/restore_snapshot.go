@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -31,7 +32,7 @@ func (r *restorer) makeFolderFromSnapshot() error {
 	if _, err := r.readSnapshot(filepath.Dir(filepath.Clean(r.Dir)), r.clusterID); err != nil {
 		return err
 	}
-	return r.snapshot.MakeFolder(r.Streams, r.Dir, cluster.NewKey)
+	return r.snapshot.MakeFolder(r.Streams, r.Dir, files.NewKey)
 }
 
 // readSnapshot unpacks the snapshot into a directory below parent, and returns that directory. It refuses a snapshot of

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -318,7 +319,7 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*cluster.FolderNod
 	if r.rehearse || r.Spec.Moves == 0 {
 		return nil
 	}
-	public, secret := cluster.NewKey()
+	public, secret := files.NewKey()
 	if err := r.documents.Write(manageapi.JoinKeyFile, strings.NewReader(secret)); err != nil {
 		return err
 	}
