@@ -54,7 +54,7 @@ func groupRule(others ...string) rule {
 		"cmd/claviger/internal/access", "cmd/claviger/internal/buildmatch", "cmd/claviger/internal/gate",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/userinput", "cmd/claviger/internal/admin",
-		"cmd/claviger/internal/registers",
+		"cmd/claviger/internal/registers", "cmd/claviger/internal/clusterfolder", "cmd/claviger/internal/minimums",
 	}, others...), sim: true}
 }
 
@@ -449,8 +449,13 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/files": {may: []string{
 		"attest", "attest/paste", "cmd/internal/cli", "kds/api", "kds/govern",
 	}},
-	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
-	"cmd/claviger/internal/registers":  {may: []string{"*", "cmd/claviger/internal/connect", "cmd/internal/cli"}},
+	"cmd/claviger/internal/connect":       {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
+	"cmd/claviger/internal/registers":     {may: []string{"*", "cmd/claviger/internal/connect", "cmd/internal/cli"}},
+	"cmd/claviger/internal/clusterfolder": {may: []string{"cmd/internal/manageapi", "kds/api"}},
+	"cmd/claviger/internal/minimums": {may: []string{
+		"cmd/claviger/internal/clusterfolder", "cmd/claviger/internal/connect", "cmd/internal/cli", "cmd/internal/manageapi",
+		"internal/platform/clusterfile", "kds/api",
+	}},
 	"cmd/claviger/internal/collateral": groupRule(),
 	"cmd/claviger/internal/firmware":   groupRule("cmd/claviger/internal/gcefirmware"),
 	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/collateral"),

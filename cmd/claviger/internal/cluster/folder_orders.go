@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -30,7 +31,7 @@ func (t *Folder) NodePolicy() ([]string, error) {
 		return NodeConstraints("genesis.node_policy", t.firstNode.Config.Genesis.NodePolicy)
 	}
 
-	saved, _, err := clusterspec.ReadPolicy(filepath.Join(t.Dir, clusterspec.PolicyFile), file.Manifest)
+	saved, _, err := clusterfolder.ReadPolicy(filepath.Join(t.Dir, clusterfolder.PolicyFile), file.Manifest)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return saved.Constraints, err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds"
@@ -160,13 +160,13 @@ func (f *operatorsFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminB
 	if err := api.CheckSigningKeys(next.Keys...); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	earlier, err := clusterspec.OperatorChanges(c.PolicySigned)
+	earlier, err := clusterfolder.OperatorChanges(c.PolicySigned)
 	if err != nil {
 		return nil, nil, err
 	}
 	says := f.describeChange(c, mandate.Operators, change)
 	// Earlier statements may have only a hash of all recipients, so a single replaced key cannot be recognised.
-	if len(change.Recipients) > 0 && slices.ContainsFunc(earlier, clusterspec.RenewsShares) {
+	if len(change.Recipients) > 0 && slices.ContainsFunc(earlier, clusterfolder.RenewsShares) {
 		says = append(says, "the shares were renewed before: if a --recipient is outdated, a REPLACED share key returns. Have each operator check theirs")
 	}
 	return change, says, nil

@@ -17,6 +17,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -229,7 +230,7 @@ func (t *Folder) collectBootstrap(ctx context.Context) (*clusterfile.File, []str
 	}
 
 	keepErr := n.KeepCollected(t.Dir, list)
-	removeErr := manageapi.Folder(t.Dir).Remove(clusterspec.PolicyFile) // it would belong to an earlier cluster
+	removeErr := manageapi.Folder(t.Dir).Remove(clusterfolder.PolicyFile) // it would belong to an earlier cluster
 	if err := errors.Join(keepErr, removeErr); err != nil {
 		return nil, nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -153,7 +154,7 @@ func (t *Folder) prepareNodeFolders() error {
 		if key != nil {
 			previousKey = key
 		} else if previousKey != nil {
-			if err := clusterspec.Write(string(n.Folder), manageapi.JoinKeyFile, previousKey); err != nil {
+			if err := clusterfolder.Write(string(n.Folder), manageapi.JoinKeyFile, previousKey); err != nil {
 				return err
 			}
 		}
@@ -196,7 +197,7 @@ func (n *FolderNode) addPeers(all []*FolderNode) (err error) {
 	if err != nil {
 		return err
 	}
-	return clusterspec.Write(string(n.Folder), nodeFile, n.RawConfig)
+	return clusterfolder.Write(string(n.Folder), nodeFile, n.RawConfig)
 }
 
 // lacksJoinKey reports whether the node's join key differs from the one in its folder, according to the node's status.
@@ -221,7 +222,7 @@ func (t *Folder) savePolicy(ctx context.Context) (status api.Cluster, err error)
 		if _, err := status.Policy(v.Manifest); err != nil {
 			return err
 		}
-		return clusterspec.SavePolicy(t.Dir, &status)
+		return clusterfolder.SavePolicy(t.Dir, &status)
 	})
 	return status, err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -74,4 +75,14 @@ before the current epoch and node policy. Do not redirect the output to the file
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with one operator's secret key, to see which keys depend on a firmware")
 	cmd.Flags().BoolVar(&pin, "pin", false, "print only a cluster file with the current epoch and node policy as minimums")
 	return cmd
+}
+
+func printCurrentFile(ctx context.Context, cluster *connect.Flags) error {
+	return cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		file, err := minimums.CurrentFile(ctx, cluster.Streams, v)
+		if err != nil {
+			return err
+		}
+		return minimums.PrintFile(cluster.Streams, file)
+	})
 }

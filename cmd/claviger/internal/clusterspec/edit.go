@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -60,7 +61,7 @@ func setValue(dir, sectionKey, key, text string) error {
 	if _, err := Parse(edited.Bytes()); err != nil {
 		return fmt.Errorf("cannot set %s.%s to %s in %s: %w", sectionKey, key, text, name, err)
 	}
-	return Write(dir, File, edited.Bytes())
+	return clusterfolder.Write(dir, File, edited.Bytes())
 }
 
 // valueOf returns the value of a key in a mapping. It adds a missing key, with an empty value.

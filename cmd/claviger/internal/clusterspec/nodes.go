@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -144,10 +145,10 @@ func (s *Spec) WriteNodes(dir string, nodes []Node) error {
 			continue
 		}
 		// If the command is interrupted between the two writes, the next run finds the right settings and adds the sum.
-		if err := Write(string(n.Folder), NodeFile, n.Config); err != nil {
+		if err := clusterfolder.Write(string(n.Folder), NodeFile, n.Config); err != nil {
 			return err
 		}
-		if err := Write(string(n.Folder), SumFile, []byte(Sum(n.Config))); err != nil {
+		if err := clusterfolder.Write(string(n.Folder), SumFile, []byte(Sum(n.Config))); err != nil {
 			return err
 		}
 	}

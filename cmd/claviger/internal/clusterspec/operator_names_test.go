@@ -3,13 +3,15 @@ package clusterspec
 import (
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 )
 
 func TestOperatorNamesAsPeopleSaveThem(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	read := func(content string) (map[string]string, error) {
-		if err := Write(dir, OperatorNamesFile, []byte(content)); err != nil {
+		if err := clusterfolder.Write(dir, OperatorNamesFile, []byte(content)); err != nil {
 			t.Fatal(err)
 		}
 		return ReadOperatorNames(dir)

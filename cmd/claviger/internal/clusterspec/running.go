@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/cmd/internal/manage"
@@ -108,5 +109,5 @@ func (s *Spec) recordSettings(dir string, nodes []Node) error {
 		}
 	}
 	lines = lines[max(0, len(lines)-maxSettingsLines):] // keep the last maxSettingsLines lines
-	return Write(dir, settingsFile, []byte(strings.Join(lines, "\n")+"\n"))
+	return clusterfolder.Write(dir, settingsFile, []byte(strings.Join(lines, "\n")+"\n"))
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -36,7 +37,7 @@ func hashesOfOldDaemon(config []byte) map[string]api.ID {
 func writeReleasedFolder(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	if err := Write(dir, "a/"+NodeFile, []byte(releasedNodeFile)); err != nil {
+	if err := clusterfolder.Write(dir, "a/"+NodeFile, []byte(releasedNodeFile)); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -47,7 +48,7 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 	const recovery = "\nrecovery: {archives: [old/1]}\n"
 	dir := writeReleasedFolder(t)
 	clitest.Write(t, filepath.Join(dir, "a", SumFile), Sum([]byte(releasedNodeFile)))
-	if err := Write(dir, RecoverySectionFile, []byte(recovery)); err != nil {
+	if err := clusterfolder.Write(dir, RecoverySectionFile, []byte(recovery)); err != nil {
 		t.Fatal(err)
 	}
 	settings, err := kdsd.HashConfig([]byte(releasedNodeFile))
@@ -169,7 +170,7 @@ func TestMissingDescriptionIsGuessedOnlyForAnOldFolder(t *testing.T) {
 		"a/node.sum": "", "prometheus/client.pem": "", "snapshots/epoch-1-policy-1-abcd.zip": "",
 	} {
 		dir := writeReleasedFolder(t)
-		if err := Write(dir, name, []byte(content)); err != nil {
+		if err := clusterfolder.Write(dir, name, []byte(content)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Load(dir, someKey); err == nil || !strings.Contains(err.Error(), filepath.Join(dir, name)) {

@@ -14,6 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/fnd"
@@ -27,10 +28,9 @@ import (
 
 // Names of files and directories in the cluster folder, which the operators keep.
 const (
-	File         = "cluster.yaml"
+	File         = clusterfolder.SpecFile
 	NodeFile     = "node.yaml" // in the folder of each slot
 	SumFile      = "node.sum"  // beside NodeFile; see Sum
-	PolicyFile   = "node-policy.json"
 	SetupKeyFile = "setup.key"
 	CollectedDir = "collected" // shares, wrapped roots and the first archive; they are kept when their node is removed
 	SnapshotsDir = "snapshots"

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -16,7 +17,7 @@ func TestConsoleFollowsTheFolder(t *testing.T) {
 	t.Chdir(t.TempDir())
 	key := strings.Repeat("ab", 32)
 	write := func(name, content string) {
-		if err := clusterspec.Write(".", "lab/"+name, []byte(content)); err != nil {
+		if err := clusterfolder.Write(".", "lab/"+name, []byte(content)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -15,10 +15,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -329,7 +329,7 @@ func (a *newApp) prepareFiles(ctx context.Context, s *cli.Streams, pinned *clust
 
 // addMinimums makes the app's cluster file refuse outdated nodes, as far as the minimums are known.
 func (a *newApp) addMinimums(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
-	file, err := cluster.FileForBuild(s, a.clusterFile, pinned, a.askForMinimums(ctx, pinned))
+	file, err := minimums.FileForBuild(s, a.clusterFile, pinned, a.askForMinimums(ctx, pinned))
 	if err != nil {
 		return err
 	}
@@ -354,7 +354,7 @@ func (a *newApp) askForMinimums(ctx context.Context, pinned *clusterfile.File) (
 		flags.Sim = world
 	}
 	_ = flags.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		current, err = cluster.CurrentFile(ctx, flags.Streams, v)
+		current, err = minimums.CurrentFile(ctx, flags.Streams, v)
 		return err
 	})
 	return current

@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -66,7 +66,7 @@ func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
 	} else if err := b.askCluster(cmd.Context(), d); err != nil {
 		return nil, err
 	}
-	file, err := cluster.FileForBuild(b.s, b.cluster.ClusterFile(), given, d.current)
+	file, err := minimums.FileForBuild(b.s, b.cluster.ClusterFile(), given, d.current)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (b *buildFlags) readOwnConfig(file string) (*deployment, error) {
 	}
 	own, err := clusterfile.Read(filepath.Join(b.dir, filesDir, guestCluster))
 	if err == nil && !own.HasMinimums() { // the build's own check reports an unreadable file
-		b.s.Notice(cluster.NoMinimumsWarning)
+		b.s.Notice(minimums.NoMinimumsWarning)
 	}
 	return &deployment{constraint: string(match[1]), commandFlags: " --cluster CLUSTER --key KEY"}, nil
 }
@@ -137,7 +137,7 @@ func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 		if needsCertificate && govern.InForce(events).Certificates == nil {
 			b.warn("the policy " + p.Name + " has no 'certificates', so services with x-claviger.tls get a certificate without a DNS name")
 		}
-		d.current, err = cluster.CurrentFile(ctx, b.s, v)
+		d.current, err = minimums.CurrentFile(ctx, b.s, v)
 		return err
 	})
 	if err != nil || b.key == "" {

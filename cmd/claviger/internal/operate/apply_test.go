@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -81,7 +82,7 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 
 	// An outdated copy of the folder, from before cluster.yaml, must not revoke the keys that the file has granted.
 	for _, name := range []string{"setup.key", "cluster.json", "a/node.yaml", "b/node.yaml", "c/node.yaml"} {
-		must(t, clusterspec.Write(l.pathOf("old"), name, []byte(l.readFile("production/"+name))))
+		must(t, clusterfolder.Write(l.pathOf("old"), name, []byte(l.readFile("production/"+name))))
 	}
 	l.wantOutput(2, "has been managed with such a file", "cluster apply @old --yes")
 
@@ -134,7 +135,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 		must(t, c.Await("the setup endpoint is closed"))
 		l.wantOutput(0, "", "cluster status --cluster @production/cluster.json --wait 3 --timeout 2m")
 	}
-	must(t, clusterspec.Write(c.disk, "setup.pub", []byte(l.newKey("other.key"))))
+	must(t, clusterfolder.Write(c.disk, "setup.pub", []byte(l.newKey("other.key"))))
 	rejoin()
 	l.wantOutput(0, "revoke the admin key", apply+" --dry-run")
 	must(t, os.Remove(c.disk+"/access"))

@@ -13,10 +13,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
@@ -193,7 +194,7 @@ func (d *desiredState) clusterFileOf(m clusterspec.Machine) ([]byte, error) {
 		file.Require(d.epoch, d.nodePolicy)
 	default:
 		// A damaged record must not block a revocation. readCluster reports it afterwards.
-		_ = cluster.AddFolderMinimums(file, d.path(manageapi.ClusterFile))
+		_ = minimums.AddFolderMinimums(file, d.path(manageapi.ClusterFile))
 	}
 	return file.Marshal()
 }
@@ -319,7 +320,7 @@ func (d *desiredState) needsRestart(m *machine, name string, content []byte) boo
 func (d *desiredState) writeFolder(view *clusterstatus.View) error {
 	if view == nil {
 		view = &clusterstatus.View{}
-	} else if err := errors.Join(clusterspec.SavePolicy(d.Dir, &view.Cluster), d.writeEndpoints(view)); err != nil {
+	} else if err := errors.Join(clusterfolder.SavePolicy(d.Dir, &view.Cluster), d.writeEndpoints(view)); err != nil {
 		return err
 	}
 	if !d.hasFile(clusterspec.File) {
@@ -373,7 +374,7 @@ func writeUnlessNil(dir, name string, content []byte) error {
 	if content == nil {
 		return nil
 	}
-	return clusterspec.Write(dir, name, content)
+	return clusterfolder.Write(dir, name, content)
 }
 
 // removeObsolete deletes pending signatures that the cluster can no longer accept, and join keys that are no longer needed.

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/kds/api"
@@ -44,8 +45,8 @@ func (s *site) folderEpoch() (epoch uint64, source string, err error) {
 	if err != nil {
 		return 0, "", err
 	}
-	policyFile := s.path(clusterspec.PolicyFile)
-	_, saved, err := clusterspec.ReadPolicy(policyFile, file.Manifest)
+	policyFile := s.path(clusterfolder.PolicyFile)
+	_, saved, err := clusterfolder.ReadPolicy(policyFile, file.Manifest)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, "", err
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -43,7 +44,7 @@ func TestFunctionHostGetsNewMinimumsWithoutARestart(t *testing.T) {
 	l.wantNoPlan("")
 
 	// This is the file that release 0.12.0 has sent.
-	must(t, clusterspec.Write(host.disk, "cluster.json", []byte(l.readFile("production/cluster.json"))))
+	must(t, clusterfolder.Write(host.disk, "cluster.json", []byte(l.readFile("production/cluster.json"))))
 	l.wantOutput(0, "send cluster.json to function host fn", apply)
 	host.wantMinimums(1, 1)
 
@@ -86,7 +87,7 @@ func TestRevocationWithoutTheClusterKeepsTheMinimums(t *testing.T) {
 	revoke("carol")
 	host.wantMinimums(1, 1)
 
-	l.writeFile("production/"+clusterspec.PolicyFile, "damaged")
+	l.writeFile("production/"+clusterfolder.PolicyFile, "damaged")
 	revoke("dave")
 }
 

@@ -10,7 +10,7 @@ import (
 	"os"
 	"path"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -140,11 +140,11 @@ func (p *plan) proposeJoinKey() (public api.ID, err error) {
 		return public, err
 	}
 	_, secret := files.NewKey()
-	if err := clusterspec.Write(p.Dir, pendingJoinKey, []byte(secret)); err != nil {
+	if err := clusterfolder.Write(p.Dir, pendingJoinKey, []byte(secret)); err != nil {
 		return public, err
 	}
 	public = publicKeyOfSeedFile([]byte(secret))
-	return public, clusterspec.WriteMergeable(p.Dir, joinKeyProposalFile, joinKeyProposal{PublicKey: public, Basis: basis})
+	return public, clusterfolder.WriteMergeable(p.Dir, joinKeyProposalFile, joinKeyProposal{PublicKey: public, Basis: basis})
 }
 
 // hasJoinKey reports whether this copy of the folder has the secret key for a public join key.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pcs"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/fnd"
@@ -247,7 +248,7 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	a.Stop()
 	logs, _ := filepath.Glob(a.disk + "/log/*.log")
 	name := "log/" + filepath.Base(logs[len(logs)-1])
-	must(t, clusterspec.Write(a.disk, name, []byte(a.readFile(name)+"\x1b[2Jfrom the host\n")))
+	must(t, clusterfolder.Write(a.disk, name, []byte(a.readFile(name)+"\x1b[2Jfrom the host\n")))
 	a.bootDaemon()
 	l.waitUntil("the lines after the restart", func() bool { return strings.Contains(out.String(), "from the host") })
 	cancel()

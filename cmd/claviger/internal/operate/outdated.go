@@ -1,7 +1,7 @@
 package operate
 
 import (
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -24,7 +24,7 @@ func (p *plan) formerConstraints() (former []string) {
 		return nil
 	}
 	former = append(former, manifest.NodePolicy...)
-	if saved, _, err := clusterspec.ReadPolicy(p.path(clusterspec.PolicyFile), p.view.Manifest); err == nil {
+	if saved, _, err := clusterfolder.ReadPolicy(p.path(clusterfolder.PolicyFile), p.view.Manifest); err == nil {
 		former = append(former, saved.Constraints...)
 	}
 

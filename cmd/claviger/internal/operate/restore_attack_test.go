@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
@@ -161,7 +162,7 @@ func TestHistoryFromAnUpgradeRevivesNoRevokedBuild(t *testing.T) {
 	l := newCluster(t, "a")
 	file, err := clusterfile.Read(l.pathOf("production/cluster.json"))
 	must(t, err)
-	policy, _, err := clusterspec.ReadPolicy(l.pathOf("production/"+clusterspec.PolicyFile), file.Manifest)
+	policy, _, err := clusterfolder.ReadPolicy(l.pathOf("production/"+clusterfolder.PolicyFile), file.Manifest)
 	must(t, err)
 	running, other := simworld.NodeImage, simworld.NodeImage
 	running.Version, other.Version = l.image, "0"

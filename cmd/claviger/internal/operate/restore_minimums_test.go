@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -102,7 +102,7 @@ func (l *deployment) wantFolderMinimums() {
 	if given.MinEpoch != 0 || given.MinNodePolicy != 0 {
 		l.t.Errorf("the folder's cluster file has minimums: %+v", given)
 	}
-	file, err := cluster.FileForBuild(&cli.Streams{Err: io.Discard}, name, given, nil)
+	file, err := minimums.FileForBuild(&cli.Streams{Err: io.Discard}, name, given, nil)
 	must(l.t, err)
 	if file.MinEpoch != 2 || file.MinNodePolicy == 0 {
 		l.t.Errorf("a build gets epoch %d and node policy %d, want epoch 2 and a node policy", file.MinEpoch, file.MinNodePolicy)

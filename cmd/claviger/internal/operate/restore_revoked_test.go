@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -85,7 +85,7 @@ func TestStaleSharesDoNotBlockTheNextRestore(t *testing.T) {
 	}
 
 	// A lost renewal can also have a higher number than the current one.
-	must(t, clusterspec.Write(l.pathOf("production"), "collected/data/shares-99/"+filepath.Base(share), []byte(stale)))
+	must(t, clusterfolder.Write(l.pathOf("production"), "collected/data/shares-99/"+filepath.Base(share), []byte(stale)))
 	l.vms["a"].bootDaemon()
 	out := l.wantOutput(0, "key rotate", restoreOf("tuesday.zip")+asAlice+asBob)
 	l.mustMatch(out, `(continues +epoch 2)`)

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -71,7 +72,7 @@ func (l *deployment) syncFolder(from, to string) {
 		must(l.t, os.Remove(l.pathOf(to+"/"+name)))
 	}
 	for _, name := range tracked(from) {
-		must(l.t, clusterspec.Write(l.pathOf(to), name, []byte(l.readFile(from+"/"+name))))
+		must(l.t, clusterfolder.Write(l.pathOf(to), name, []byte(l.readFile(from+"/"+name))))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -214,7 +215,7 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 }
 
 func (a *applier) recordIncompleteRevocation() error {
-	return clusterspec.Write(a.Dir, incompleteRevocationFile, []byte(incompleteRevocationText))
+	return clusterfolder.Write(a.Dir, incompleteRevocationFile, []byte(incompleteRevocationText))
 }
 
 // checkNoneRevoked fails if a key of this folder was revoked on a machine after this run began. A revocation does not wait for

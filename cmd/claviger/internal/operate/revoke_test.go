@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -162,7 +163,7 @@ func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {
 
 	// This copy has only the files of a folder of release 0.9.
 	for _, name := range []string{"cluster.json", "setup.key", "a/node.yaml", "b/node.yaml"} {
-		must(t, clusterspec.Write(l.pathOf("outdated"), name, []byte(l.readFile("production/"+name))))
+		must(t, clusterfolder.Write(l.pathOf("outdated"), name, []byte(l.readFile("production/"+name))))
 	}
 	l.vms["b"].Stop()
 	l.waitUntil("the loss of the quorum", func() bool {

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
@@ -127,7 +127,7 @@ func (p *plan) addSignatures(ctx context.Context, pendingFile string, args []str
 	if err != nil {
 		return result, err
 	}
-	return result, clusterspec.MakeMergeable(p.Dir, pendingFile)
+	return result, clusterfolder.MakeMergeable(p.Dir, pendingFile)
 }
 
 // splitSignatures returns one file for each version in pendingFile. If a merge has left several versions, it writes them to
@@ -140,7 +140,7 @@ func (p *plan) splitSignatures(pendingFile, scratch string) (files []string, err
 	if err != nil {
 		return nil, err
 	}
-	versions := clusterspec.MergedVersions(text)
+	versions := clusterfolder.MergedVersions(text)
 	if bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(versions[0])) { // no merge has left other versions
 		return []string{p.path(pendingFile)}, nil
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -129,7 +130,7 @@ func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err e
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(ctx.Err(), clusterspec.CheckPolicy(s.Dir, &view.Cluster)); err != nil {
+		if err := errors.Join(ctx.Err(), clusterfolder.CheckPolicy(s.Dir, &view.Cluster)); err != nil {
 			return err
 		}
 		s.nodePolicy = nodePolicy

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -340,7 +341,7 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 // these shares decrypt.
 func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	collected := slices.Concat(snapshot.ShareFiles(draft), snapshot.WrappedFiles(draft))
-	if err := errors.Join(collectFiles(draft, s.Dir, collected), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
+	if err := errors.Join(collectFiles(draft, s.Dir, collected), clusterfolder.SavePolicy(s.Dir, &view.Cluster)); err != nil {
 		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // the folder may be read-only for a backup job
 	}
 
@@ -359,7 +360,7 @@ func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 			return err
 		}
 	}
-	return errors.Join(clusterspec.Write(draft, clusterspec.File, spec.Marshal()), clusterspec.SavePolicy(draft, &view.Cluster))
+	return errors.Join(clusterfolder.Write(draft, clusterspec.File, spec.Marshal()), clusterfolder.SavePolicy(draft, &view.Cluster))
 }
 
 // collectFiles copies files from the nodes' subfolders of one folder to the subfolder CollectedDir of another.
@@ -386,7 +387,7 @@ func copyFile(source, dir, name string, limit int64) error {
 	if err != nil {
 		return err
 	}
-	return clusterspec.Write(dir, name, raw)
+	return clusterfolder.Write(dir, name, raw)
 }
 
 // restoreWithRelaxedFsync is needed because a restore no longer assumes a loss once the setting has left cluster.yaml.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -47,12 +48,12 @@ func awaitNewShares(ctx context.Context, m *machine, view *clusterstatus.View) e
 // lastRenewal returns the sequence number of the last statement that has asked for a new recovery key, or 0. The argument
 // is a verified api.Cluster.PolicySigned: the proof of the node policy, which includes every change of operators.
 func lastRenewal(signed []byte) (sequence uint64, err error) {
-	changes, err := clusterspec.OperatorChanges(signed)
+	changes, err := clusterfolder.OperatorChanges(signed)
 	if err != nil {
 		return 0, err
 	}
 	for _, change := range changes {
-		if clusterspec.RenewsShares(change) {
+		if clusterfolder.RenewsShares(change) {
 			sequence = change.Sequence
 		}
 	}
@@ -75,7 +76,7 @@ func (s *site) addShares(ctx context.Context, draft string, nodes []*machine, ma
 		if share == nil {
 			continue
 		}
-		if err := clusterspec.Write(draft, clusterspec.CollectedDir+"/"+name, share); err != nil {
+		if err := clusterfolder.Write(draft, clusterspec.CollectedDir+"/"+name, share); err != nil {
 			return 0, err
 		}
 		count++

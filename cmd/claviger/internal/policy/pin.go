@@ -3,8 +3,8 @@ package policy
 import (
 	"context"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -12,7 +12,7 @@ import (
 
 // PinOf returns the pin with which claviger.Open trusts this policy, from the cluster's current epoch and node policy on.
 func PinOf(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Policy) (*clusterfile.File, error) {
-	pin, err := cluster.CurrentFile(ctx, s, v)
+	pin, err := minimums.CurrentFile(ctx, s, v)
 	if err != nil {
 		return nil, err
 	}
@@ -25,5 +25,5 @@ func printPin(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Polic
 	if err != nil {
 		return err
 	}
-	return cluster.PrintFile(s, pin)
+	return minimums.PrintFile(s, pin)
 }

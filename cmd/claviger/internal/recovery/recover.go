@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -207,7 +207,7 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 	case f.policyFile != "" && len(f.constraints) > 0:
 		return j, nil, cli.Usagef("give either --node-policy or --constraint")
 	case f.policyFile != "":
-		f.namedPolicy, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
+		f.namedPolicy, _, err = clusterfolder.ReadPolicy(f.policyFile, manifest)
 		if err != nil {
 			return j, nil, err
 		}

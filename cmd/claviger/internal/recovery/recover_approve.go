@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -180,7 +180,7 @@ func (f *recoverApproveFlags) findPolicyFile(cluster api.ID) string {
 	if err != nil || file.ClusterID != cluster {
 		return ""
 	}
-	return filepath.Join(dir, clusterspec.PolicyFile)
+	return filepath.Join(dir, clusterfolder.PolicyFile)
 }
 
 // minHashDigits is the length of the shortest hex prefix that can identify a statement or an enclave.

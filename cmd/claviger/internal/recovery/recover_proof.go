@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -80,14 +80,14 @@ func (p *operatorsProof) readFolder(policyFile string, manifest []byte) (err err
 	if err != nil {
 		return err
 	}
-	p.folderPolicy, p.folderEpoch, err = clusterspec.ReadPolicy(policyFile, manifest)
+	p.folderPolicy, p.folderEpoch, err = clusterfolder.ReadPolicy(policyFile, manifest)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	changes, err := clusterspec.ReadOperatorChanges(policyFile, manifest)
+	changes, err := clusterfolder.ReadOperatorChanges(policyFile, manifest)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (p *operatorsProof) addStatement(statement *api.AdminStatement, entry journ
 // readSnapshotChain notes which of the folder's statements an unpacked snapshot lacks. The record of an earlier release
 // does not say that. The snapshot's chain speaks for the source only if the host has not shortened the archive.
 func (p *operatorsProof) readSnapshotChain(unpacked string, manifest []byte, source *node.ArchiveReport) error {
-	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(unpacked, clusterspec.PolicyFile), manifest)
+	changes, err := clusterfolder.ReadOperatorChanges(filepath.Join(unpacked, clusterfolder.PolicyFile), manifest)
 	if err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (p *operatorsProof) findInSource(known knownStatement, verified *verifiedRe
 	// 2. The journal of its last signer has its index. That does not settle a renewal of shares: the new recovery key follows
 	// in a later log entry, and a host can end the archive between the two.
 	if known.Epoch == source.Epoch && known.entry.Index > 0 {
-		if !clusterspec.RenewsShares(known.AdminStatement) {
+		if !clusterfolder.RenewsShares(known.AdminStatement) {
 			return present
 		}
 		if known.entry.Index == source.Applied {

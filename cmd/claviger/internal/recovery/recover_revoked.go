@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -73,7 +73,7 @@ func (k knownStatement) describe(finding string, operators *api.Operators) []str
 			lines = append(lines, fmt.Sprintf("without it, the removed operator %x returns", key))
 		}
 	}
-	if clusterspec.RenewsShares(k.AdminStatement) {
+	if clusterfolder.RenewsShares(k.AdminStatement) {
 		lines = append(lines, "without it, the replaced share keys return")
 	}
 	return lines

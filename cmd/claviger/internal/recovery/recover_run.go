@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -364,7 +365,7 @@ func (r *recoveryRun) saveSection() ([]byte, error) {
 		return section, nil
 	}
 	// 'cluster apply' reads this copy, so that it does not mistake the section for a changed setting.
-	return section, clusterspec.Write(r.Dir, clusterspec.RecoverySectionFile, section)
+	return section, clusterfolder.Write(r.Dir, clusterspec.RecoverySectionFile, section)
 }
 
 // removeDocuments deletes the enclave's request and report, and the operators' responses, from r.documents.
@@ -444,8 +445,8 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) er
 // The hint never suggests the node policy file of a snapshot, because an attacker who stores the snapshot can replace it.
 func (r *recoveryRun) nextCommandHint(signsNext bool) string {
 	if !cluster.IsFromSnapshot(r.Dir) {
-		if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterspec.PolicyFile) {
-			return " --node-policy " + remedy.Path(filepath.Join(r.Dir, clusterspec.PolicyFile))
+		if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterfolder.PolicyFile) {
+			return " --node-policy " + remedy.Path(filepath.Join(r.Dir, clusterfolder.PolicyFile))
 		}
 		return ""
 	}

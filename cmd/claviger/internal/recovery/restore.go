@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -298,8 +299,8 @@ func (r *restorer) evidenceFlags() recoverFlags {
 		bundle:      r.bundle,
 		trust:       collateral.TrustOfWorld(r.Sim),
 	}
-	if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterspec.PolicyFile) {
-		f.policyFile = filepath.Join(r.Dir, clusterspec.PolicyFile)
+	if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterfolder.PolicyFile) {
+		f.policyFile = filepath.Join(r.Dir, clusterfolder.PolicyFile)
 	}
 	return f
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -102,7 +103,7 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 		return err
 	}
 
-	saveErr := clusterspec.SavePolicy(r.Dir, &view.Cluster)
+	saveErr := clusterfolder.SavePolicy(r.Dir, &view.Cluster)
 	unmarkErr := manageapi.Folder(r.Dir).Remove(snapshot.Marker)
 	if err := errors.Join(saveErr, unmarkErr); err != nil {
 		return err
@@ -131,7 +132,7 @@ func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	for _, n := range r.Nodes {
 		var err error
 		if current != nil {
-			err = clusterspec.Write(string(n.Folder), manageapi.JoinKeyFile, current)
+			err = clusterfolder.Write(string(n.Folder), manageapi.JoinKeyFile, current)
 		} else if !isInForce(filepath.Join(string(n.Folder), manageapi.JoinKeyFile)) {
 			err = n.Folder.Remove(manageapi.JoinKeyFile)
 		}
@@ -205,6 +206,6 @@ func (r *restorer) adviseNewRoot(w io.Writer, statement *api.RecoveryStatement) 
 
 // haveSharesChanged reports whether the restored history has replaced the shares of the bootstrap.
 func (r *restorer) haveSharesChanged() bool {
-	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(r.Dir, clusterspec.PolicyFile), r.file.Manifest)
-	return err == nil && slices.ContainsFunc(changes, clusterspec.RenewsShares)
+	changes, err := clusterfolder.ReadOperatorChanges(filepath.Join(r.Dir, clusterfolder.PolicyFile), r.file.Manifest)
+	return err == nil && slices.ContainsFunc(changes, clusterfolder.RenewsShares)
 }

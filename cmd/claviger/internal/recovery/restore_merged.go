@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -21,14 +21,14 @@ func (r *restorer) joinPendingVersions(enclave api.ID) error {
 	if err != nil {
 		return err
 	}
-	joined, err := joinApprovals(clusterspec.MergedVersions(text), enclave)
+	joined, err := joinApprovals(clusterfolder.MergedVersions(text), enclave)
 	if err != nil {
 		return fmt.Errorf("%s is damaged. Remove that file, and let the operators sign again: %w", name, err)
 	}
 	if joined == nil {
 		return r.documents.Remove(pendingApprovalsFile)
 	}
-	return clusterspec.WriteMergeable(string(r.documents), pendingApprovalsFile, joined.RecoveryApprovals)
+	return clusterfolder.WriteMergeable(string(r.documents), pendingApprovalsFile, joined.RecoveryApprovals)
 }
 
 // joinApprovals selects one statement for the enclave, and returns it with the signatures from all versions that contain this

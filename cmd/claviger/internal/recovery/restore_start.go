@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -368,5 +369,5 @@ func (r *recoveryRun) writeDocument(name string, content any) error {
 	if err != nil {
 		return err
 	}
-	return clusterspec.Write(string(r.documents), name, append(raw, '\n'))
+	return clusterfolder.Write(string(r.documents), name, append(raw, '\n'))
 }

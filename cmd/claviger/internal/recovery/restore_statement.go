@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -57,7 +57,7 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	if err := st.signAndWrite(r.Streams, st.verified, st.raw, st.view); err != nil {
 		return err
 	}
-	if err := clusterspec.MakeMergeable(string(r.documents), pendingApprovalsFile); err != nil {
+	if err := clusterfolder.MakeMergeable(string(r.documents), pendingApprovalsFile); err != nil {
 		return err
 	}
 	if signed := len(st.view.Approved); signed < st.view.Needed {
@@ -67,7 +67,7 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return clusterspec.Write(string(r.documents), node.RecoveryApprovalsFile, approvals)
+	return clusterfolder.Write(string(r.documents), node.RecoveryApprovalsFile, approvals)
 }
 
 // deriveStatement makes the choices for which 'recover approve' has flags. Each signer derives the statement from the
@@ -136,7 +136,7 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	if _, err := r.confirmByJournals(r.Streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
-	st.proof, err = readProof(r.Streams, st.verified, filepath.Join(r.Dir, clusterspec.PolicyFile), &r.ownerFlags, r.journals)
+	st.proof, err = readProof(r.Streams, st.verified, filepath.Join(r.Dir, clusterfolder.PolicyFile), &r.ownerFlags, r.journals)
 	if err != nil {
 		return nil, err
 	}

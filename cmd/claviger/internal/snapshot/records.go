@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/textfile"
@@ -103,5 +104,5 @@ func AddRecord(dir string, added Record) error {
 	if err := clusterspec.WriteGitAttributes(dir); err != nil {
 		return err
 	}
-	return clusterspec.Write(dir, RecordsFile, text)
+	return clusterfolder.Write(dir, RecordsFile, text)
 }

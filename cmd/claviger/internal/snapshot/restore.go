@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -73,11 +74,11 @@ func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, sec
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(completeFolder(draft, newKey), clusterspec.Write(draft, Marker, []byte(f.SHA256.String()))); err != nil {
+	if err := errors.Join(completeFolder(draft, newKey), clusterfolder.Write(draft, Marker, []byte(f.SHA256.String()))); err != nil {
 		return err
 	}
 	position := fmt.Appendf(nil, positionFormat, f.Position.Epoch, f.Position.Index, f.Position.Sequence)
-	if err := clusterspec.Write(draft, positionFile, position); err != nil {
+	if err := clusterfolder.Write(draft, positionFile, position); err != nil {
 		return err
 	}
 	s.Notice(fmt.Sprintf("the snapshot has the SHA-256 %s. %s gets a new setup.key and a new join key.\n"+
@@ -118,7 +119,7 @@ func completeFolder(dir string, newKey func() (public, secret string)) error {
 		}
 	}
 	for name, content := range contents {
-		err = errors.Join(err, clusterspec.Write(dir, name, []byte(content)))
+		err = errors.Join(err, clusterfolder.Write(dir, name, []byte(content)))
 	}
 	return errors.Join(err, writeNodeConfigs(dir))
 }
@@ -134,8 +135,8 @@ func writeNodeConfigs(dir string) error {
 		const withoutGenesis = false
 		config := spec.NodeConfig(slot, withoutGenesis)
 		folder := filepath.Join(dir, slot)
-		configErr := clusterspec.Write(folder, clusterspec.NodeFile, config)
-		sumErr := clusterspec.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config)))
+		configErr := clusterfolder.Write(folder, clusterspec.NodeFile, config)
+		sumErr := clusterfolder.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config)))
 		err = errors.Join(err, configErr, sumErr)
 	}
 	return err

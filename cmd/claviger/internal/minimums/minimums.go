@@ -1,4 +1,5 @@
-package cluster
+// Package minimums makes cluster files and pins that refuse nodes of an earlier epoch or node policy.
+package minimums
 
 import (
 	"context"
@@ -8,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -57,16 +58,6 @@ func PrintFile(s *cli.Streams, file *clusterfile.File) error {
 	return err
 }
 
-func printCurrentFile(ctx context.Context, cluster *connect.Flags) error {
-	return cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		file, err := CurrentFile(ctx, cluster.Streams, v)
-		if err != nil {
-			return err
-		}
-		return PrintFile(cluster.Streams, file)
-	})
-}
-
 // NoMinimumsWarning is for a build whose cluster file lacks a minimum.
 const NoMinimumsWarning = "warning: the cluster file lacks min_epoch or min_node_policy, so this build also trusts " +
 	"nodes that a restore has replaced, or whose build was removed. 'claviger cluster status --pin' prints a file with both"
@@ -104,8 +95,8 @@ func AddFolderMinimums(file *clusterfile.File, name string) error {
 	if filepath.Base(name) != manageapi.ClusterFile {
 		return nil // the folder around a renamed cluster file may belong to another cluster
 	}
-	policyFile := filepath.Join(filepath.Dir(name), clusterspec.PolicyFile)
-	nodePolicy, seenEpoch, err := clusterspec.ReadPolicy(policyFile, file.Manifest)
+	policyFile := filepath.Join(filepath.Dir(name), clusterfolder.PolicyFile)
+	nodePolicy, seenEpoch, err := clusterfolder.ReadPolicy(policyFile, file.Manifest)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

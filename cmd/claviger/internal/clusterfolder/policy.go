@@ -1,4 +1,4 @@
-package clusterspec
+package clusterfolder
 
 import (
 	"bytes"
@@ -79,7 +79,7 @@ func chooseLatest(versions []seenPolicy) (seenPolicy, error) {
 				return seenPolicy{}, fmt.Errorf("git has merged the node policies of epochs %d and %d, and a recovery may have lost the revocation of this build: %q.\n"+
 					"If the operators have revoked it, make sure that %s does not allow it, so that the next apply revokes it again. "+
 					"Then delete the line of epoch %[1]d from this file. If the cluster is down, first read docs/reference/recovery.md",
-					other.epoch, latest.epoch, line, File)
+					other.epoch, latest.epoch, line, SpecFile)
 			}
 		}
 	}
@@ -130,12 +130,4 @@ func SavePolicy(dir string, c *api.Cluster) error {
 	}
 	raw, _ := json.Marshal(SavedPolicy{ClusterID: c.ClusterID, Epoch: c.Epoch, Manifest: c.Manifest, Signed: c.PolicySigned})
 	return Write(dir, PolicyFile, append(raw, '\n'))
-}
-
-// Write replaces a file below dir, unless it has that content already.
-func Write(dir, name string, content []byte) error {
-	if old, err := manageapi.Folder(dir).Read(name); err == nil && bytes.Equal(old, content) {
-		return nil
-	}
-	return manageapi.Folder(dir).Write(name, bytes.NewReader(content))
 }

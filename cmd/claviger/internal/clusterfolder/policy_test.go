@@ -1,4 +1,4 @@
-package clusterspec
+package clusterfolder
 
 import (
 	"reflect"
