@@ -105,7 +105,7 @@ var importTable = map[string]rule{
 	"internal/testing/fakevm":        {may: []string{"*", "internal/platform", "internal/testing/fakenitro"}, sim: true},
 	"internal/testing/faulttest":     {},
 	"internal/testing/egotest":       {may: []string{"attest", "attest/oereport"}, sim: true},
-	"cmd/claviger/internal/repair/plan": {may: []string{
+	"cmd/claviger/internal/history": {may: []string{
 		"cmd/claviger/internal/access", "cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
 	}},
 	"cmd/claviger/internal/access":      {may: []string{"attest", "cmd/claviger/internal/buildmatch", "kds/govern"}},
@@ -486,10 +486,10 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
-	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/repair/plan"),
+	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/history"),
 	"cmd/claviger/internal/admin": groupRule(
 		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
-		"cmd/claviger/internal/firmware", "cmd/claviger/internal/repair/plan",
+		"cmd/claviger/internal/firmware", "cmd/claviger/internal/history",
 	),
 	"cmd/claviger/internal/policy": groupRule(
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
@@ -499,11 +499,11 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/repair": groupRule(
 		"cmd/claviger/internal/buildmatch",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
-		"cmd/claviger/internal/repair/plan",
+		"cmd/claviger/internal/history",
 	),
 	"cmd/claviger/internal/backup": groupRule("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
 	"cmd/claviger/internal/console": groupRule(
-		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/repair/plan",
+		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/history",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),

@@ -10,8 +10,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	policyhistory "github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -118,7 +118,7 @@ func (f *clusterFolder) readOperatorNames(keys []string) (names map[string]strin
 
 // teamsInJournal returns the teams for whose policies a key has signed. The cluster has no list of teams.
 func teamsInJournal(s *cli.Streams, key string, cluster api.ID) (teams []string) {
-	for _, name := range plan.Names(journal.ReadIntact(s, journal.Paths(key), cluster)) {
+	for _, name := range policyhistory.Names(journal.ReadIntact(s, journal.Paths(key), cluster)) {
 		team, _, _ := govern.SplitName(name)
 		teams = append(teams, team)
 	}

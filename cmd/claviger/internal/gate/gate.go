@@ -12,8 +12,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -21,11 +21,11 @@ import (
 
 // Facts is everything on which a Gate decides.
 type Facts struct {
-	History     *plan.History // nil before a policy's first statement
-	Answers     plan.Options  // the signer's decisions about lost statements
-	Unconfirmed bool          // see AwaitsConfirmation
-	LoneVoter   string        // see connect.LoneVoterWarning
-	Signers     []govern.Key  // as far as they are known
+	History     *history.History // nil before a policy's first statement
+	Answers     history.Options  // the signer's decisions about lost statements
+	Unconfirmed bool             // see AwaitsConfirmation
+	LoneVoter   string           // see connect.LoneVoterWarning
+	Signers     []govern.Key     // as far as they are known
 	Now         time.Time
 	Reference   string // how a printed command names the policy
 	SameCluster string // the flags with which a printed command selects the cluster
@@ -36,20 +36,20 @@ type Gate struct {
 	Facts
 	inForce   access.Rights
 	proposals []proposal
-	lostPlan  func() *plan.Plan
+	lostPlan  func() *history.Plan
 	lostNames map[api.ID]string // without a History: the policies that the journals have from before the last recovery
 	unread    error             // why a journal is incomplete
 }
 
 // New returns the gate for facts that the caller has collected.
 func New(facts Facts) (_ *Gate, err error) {
-	g := &Gate{Facts: facts, lostPlan: func() *plan.Plan { return &plan.Plan{} }}
+	g := &Gate{Facts: facts, lostPlan: func() *history.Plan { return &history.Plan{} }}
 	if g.History == nil {
 		return g, nil
 	}
 	g.inForce = g.History.State().Rights()
 	if g.History.WasRecovered() {
-		g.lostPlan = sync.OnceValue(func() *plan.Plan { return g.History.Plan(g.Answers) })
+		g.lostPlan = sync.OnceValue(func() *history.Plan { return g.History.Plan(g.Answers) })
 	}
 	g.proposals, err = readProposals(g.History.Policy, g.History.State())
 	if err != nil {
@@ -71,7 +71,7 @@ type Signer struct {
 func Open(ctx context.Context, v *connect.View, p *api.Policy, by Signer) (_ *Gate, err error) {
 	paths := slices.Concat(journal.Paths(by.KeyFiles...), by.Journals)
 	entries, unread := journal.Statements(by.Streams, paths, v.Now.ClusterID)
-	facts := Facts{Answers: plan.Answers(entries), Signers: by.Keys, Now: v.Target.Now(), SameCluster: v.SameCluster}
+	facts := Facts{Answers: history.Answers(entries), Signers: by.Keys, Now: v.Target.Now(), SameCluster: v.SameCluster}
 	facts.LoneVoter = connect.LoneVoterWarning(&v.Now)
 	if len(by.Keys) == 0 {
 		facts.Signers = PublicKeys(by.KeyFiles...)
@@ -88,13 +88,13 @@ func Open(ctx context.Context, v *connect.View, p *api.Policy, by Signer) (_ *Ga
 	}
 	g.unread = unread
 	if p == nil {
-		g.lostNames = plan.Names(slices.DeleteFunc(entries, func(e journal.Entry) bool { return e.Epoch >= v.Now.Epoch }))
+		g.lostNames = history.Names(slices.DeleteFunc(entries, func(e journal.Entry) bool { return e.Epoch >= v.Now.Epoch }))
 	}
 	return g, nil
 }
 
 func (f *Facts) addPolicy(ctx context.Context, v *connect.View, p *api.Policy, entries []journal.Entry) (err error) {
-	f.History, err = plan.NewHistory(&v.Now, p.ID, p, entries)
+	f.History, err = history.New(&v.Now, p.ID, p, entries)
 	if err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ type Request struct {
 	Preview   bool // the statement is only shown, so a waiting proposal is no reason to refuse it
 
 	// A repair collects the signatures of a whole chain of statements before it sends them.
-	Chain     []plan.Step
+	Chain     []history.Step
 	Approvals map[string][]byte       // the signatures that the statement has so far, by key
 	AsksFor   func(access.Right) bool // whether the signer has asked for a right with a flag or an answer
 }
@@ -194,7 +194,7 @@ type check struct {
 	after    access.State
 	rights   access.Rights // of after
 	gained   access.Rights // through this statement
-	removals []plan.Removal
+	removals []history.Removal
 }
 
 func (c *check) refuse(reason error) { c.refusal = cmp.Or(c.refusal, reason) }
@@ -230,7 +230,7 @@ func (g *Gate) CheckSecret(st *govern.SecretStatement) *Verdict {
 	}
 	c.warnOfMissingRecords()
 	c.warnOfLoneVoter()
-	if !st.Delete && slices.ContainsFunc(g.lostPlan().Steps, plan.Step.Revokes) { // the revoked build could read the value
+	if !st.Delete && slices.ContainsFunc(g.lostPlan().Steps, history.Step.Revokes) { // the revoked build could read the value
 		c.refuse(g.journalAhead(g.Reference))
 	}
 	c.warnOfWaitingReaders(!st.Delete)

@@ -3,7 +3,7 @@ package gate
 import (
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -17,12 +17,12 @@ func TestLoneVoterWarnsOfEveryChangeAndRefusesNone(t *testing.T) {
 	id := govern.Hash([]byte(signed.Statement))
 	p := &api.Policy{ID: id, Name: "acme/orders", Epoch: 1, Last: id, Accepted: 1}
 	p.Steps = []api.PolicyStep{{Number: 1, Statement: signed.Statement, Signatures: signed.Signatures}}
-	history, err := plan.NewHistory(&cluster, id, p, nil)
+	h, err := history.New(&cluster, id, p, nil)
 	if err != nil {
 		t.Fatalf("read the history: %v", err)
 	}
-	open := func(history *plan.History) *Gate {
-		g, err := New(Facts{History: history, LoneVoter: "only node a votes"})
+	open := func(h *history.History) *Gate {
+		g, err := New(Facts{History: h, LoneVoter: "only node a votes"})
 		if err != nil {
 			t.Fatalf("open the gate: %v", err)
 		}
@@ -35,7 +35,7 @@ func TestLoneVoterWarnsOfEveryChangeAndRefusesNone(t *testing.T) {
 
 	for name, verdict := range map[string]*Verdict{
 		"a policy": open(nil).Check(Request{Statement: creation}),
-		"a secret": open(history).CheckSecret(deletion),
+		"a secret": open(h).CheckSecret(deletion),
 	} {
 		if _, err := verdict.Clearance(); err != nil {
 			t.Errorf("%s was refused: %v", name, err)
@@ -44,7 +44,7 @@ func TestLoneVoterWarnsOfEveryChangeAndRefusesNone(t *testing.T) {
 			t.Errorf("%s: warnings = %v, want lone_voter", name, verdict.Warnings)
 		}
 	}
-	if unchanged := open(history).Check(Request{}); len(unchanged.Warnings) > 0 {
+	if unchanged := open(h).Check(Request{}); len(unchanged.Warnings) > 0 {
 		t.Errorf("without a change: warnings = %v, want none", unchanged.Warnings)
 	}
 }

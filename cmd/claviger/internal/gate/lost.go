@@ -3,7 +3,7 @@ package gate
 import (
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -79,11 +79,11 @@ func isUrgent(st *govern.Statement) bool {
 
 // repeatsLostStep reports whether st has the same kind as a lost step, and for a rotation also the same version and root. It
 // returns false as long as any lost step changes the document.
-func repeatsLostStep(st *govern.Statement, lost []plan.Step) bool {
-	if slices.ContainsFunc(lost, func(step plan.Step) bool { return step.Document != nil }) {
+func repeatsLostStep(st *govern.Statement, lost []history.Step) bool {
+	if slices.ContainsFunc(lost, func(step history.Step) bool { return step.Document != nil }) {
 		return false
 	}
-	return slices.ContainsFunc(lost, func(step plan.Step) bool {
+	return slices.ContainsFunc(lost, func(step history.Step) bool {
 		if step.Kind != st.Kind {
 			return false
 		}

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -30,7 +30,7 @@ func (c *check) checkReturns() {
 			}
 			refused.Add(warning)
 			unasked = right
-			if removal.Fate == plan.Uncertain {
+			if removal.Fate == history.Uncertain {
 				undecided = removal.ID
 			}
 		}
@@ -56,7 +56,7 @@ func (c *check) checkReturns() {
 
 // undoes judges a repair by what the removal left, because the policy in force is outdated. A retirement can only be
 // repeated after the confirmation, so it stops only a step that would enable its versions meanwhile.
-func (c *check) undoes(right access.Right, removal plan.Removal) bool {
+func (c *check) undoes(right access.Right, removal history.Removal) bool {
 	if c.Source == FromJournal {
 		mustWait := removal.Statement().Kind == govern.RetireKeys && c.kind != govern.EnableKeys
 		return !mustWait && removal.UndoneBy(access.Rights{right})
@@ -85,7 +85,7 @@ func (c *check) warnOfWeakening(right access.Right) {
 	if relaxed := right.Weakens(c.inForce); len(relaxed) > 0 {
 		c.Warnings.Addf(WarnWeakens, "this is WEAKER than the policy in force, in %s: %s", strings.Join(relaxed, ", "), right)
 	}
-	hadFirmware := func(removal plan.Removal) bool { return right.HasRemovedFirmware(removal.Right, c.inForce) }
+	hadFirmware := func(removal history.Removal) bool { return right.HasRemovedFirmware(removal.Right, c.inForce) }
 	if slices.ContainsFunc(c.removals, hadFirmware) {
 		c.Warnings.Addf(WarnWeakens, "this accepts firmware that was REMOVED from the policy: %s", right)
 	}
@@ -101,16 +101,16 @@ var refusalsOfReturns = map[Source]string{
 }
 
 // mayUndo reports whether somebody has asked for the return of a removed right.
-func (c *check) mayUndo(removal plan.Removal, right access.Right) bool {
+func (c *check) mayUndo(removal history.Removal, right access.Right) bool {
 	if c.Source != FromJournal {
 		return c.Source == FromPerson
 	}
-	isOpenQuestion := removal.Fate == plan.Uncertain
+	isOpenQuestion := removal.Fate == history.Uncertain
 	isAsked := c.AsksFor != nil && c.AsksFor(right)
-	return removal.Waived || removal.Fate == plan.Unapplied || (isAsked && !isOpenQuestion)
+	return removal.Waived || removal.Fate == history.Unapplied || (isAsked && !isOpenQuestion)
 }
 
-func (c *check) describeReturn(right access.Right, removal plan.Removal) string {
+func (c *check) describeReturn(right access.Right, removal history.Removal) string {
 	switch {
 	case right.IsRevokedCode(removal.Right, c.inForce):
 		return "this allows a REVOKED build again, which then also obtains the rotated keys and new secrets: " + right.String()
@@ -155,11 +155,11 @@ func (c *check) warnOfRemainingRoles() {
 
 // Returns warns of what a statement brings back or weakens, for a reader who has only the cluster's history.
 func Returns(p *api.Policy, st *govern.Statement) (Warnings, error) {
-	history, err := plan.NewHistory(&api.Cluster{ClusterID: p.ClusterID, Epoch: p.Epoch}, p.ID, p, nil)
+	h, err := history.New(&api.Cluster{ClusterID: p.ClusterID, Epoch: p.Epoch}, p.ID, p, nil)
 	if err != nil {
 		return nil, err
 	}
-	g := &Gate{Facts: Facts{History: history}, inForce: history.State().Rights()}
+	g := &Gate{Facts: Facts{History: h}, inForce: h.State().Rights()}
 	c := g.newCheck(Request{Statement: st, Source: FromPerson})
 	c.checkReturns()
 	return c.Warnings, nil

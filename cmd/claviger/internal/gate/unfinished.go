@@ -7,7 +7,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -15,12 +15,12 @@ import (
 
 // believes reports whether the signers have reason to believe in a removal. A proposal that only others have signed does
 // not count, so no key can block another.
-func (g *Gate) believes(removal plan.Removal) bool {
+func (g *Gate) believes(removal history.Removal) bool {
 	return removal.WasApplied || len(g.Signers) == 0 || slices.ContainsFunc(g.Signers, removal.IsSignedBy)
 }
 
-func (g *Gate) isUnfinished(removal plan.Removal, rights access.Rights) bool {
-	isSettled := removal.Fate == plan.Kept || removal.Waived || g.Answers.GivenUp[removal.ID]
+func (g *Gate) isUnfinished(removal history.Removal, rights access.Rights) bool {
+	isSettled := removal.Fate == history.Kept || removal.Waived || g.Answers.GivenUp[removal.ID]
 	return !isSettled && g.believes(removal) && removal.IsIncompleteIn(rights)
 }
 
@@ -71,12 +71,12 @@ func (c *check) checkUnfinished() {
 
 // isOnlyUndoneNow reports whether a removal is in force until this statement undoes it, which checkReturns reports. That does
 // not apply to a repair, for which the policy in force is outdated.
-func (c *check) isOnlyUndoneNow(removal plan.Removal) bool {
+func (c *check) isOnlyUndoneNow(removal history.Removal) bool {
 	undoes := func(right access.Right) bool { return c.undoes(right, removal) }
 	return c.Source != FromJournal && slices.ContainsFunc(c.gained, undoes) && !removal.IsIncompleteIn(c.inForce)
 }
 
-func (c *check) adviseRevocation(removal plan.Removal) string {
+func (c *check) adviseRevocation(removal history.Removal) string {
 	expires := c.otherExpiry()
 	argument, ok := buildmatch.RevokeArgument(removal.Entry)
 	if !ok || !removal.IsWhole() {

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -218,7 +218,7 @@ func (c *check) warnOfWaitingReaders(storesValue bool) {
 
 // warnOfExpired tells of an expired revocation that the signers' journals do not have. checkUnfinished has the others.
 func (c *check) warnOfExpired(p proposal) {
-	if slices.ContainsFunc(c.removals, func(removal plan.Removal) bool { return removal.ID == p.hash }) {
+	if slices.ContainsFunc(c.removals, func(removal history.Removal) bool { return removal.ID == p.hash }) {
 		return
 	}
 	for _, right := range p.lackingIn(c.rights).Only(access.Holders...) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -84,7 +84,7 @@ func (c waitingCase) checkOutcome(t *testing.T) string {
 		p.Open = append(p.Open, signStatement(t, &c.next, c.earlier...))
 	}
 
-	history, err := plan.NewHistory(&api.Cluster{ClusterID: api.ID{1}, Epoch: 1}, id, p, nil)
+	h, err := history.New(&api.Cluster{ClusterID: api.ID{1}, Epoch: 1}, id, p, nil)
 	if err != nil {
 		t.Fatalf("read the history: %v", err)
 	}
@@ -93,7 +93,7 @@ func (c waitingCase) checkOutcome(t *testing.T) string {
 	if err != nil {
 		t.Fatalf("verify the signatures: %v", err)
 	}
-	g, err := New(Facts{History: history, Signers: signers, Now: time.Date(2027, 1, 10, 0, 0, 0, 0, time.UTC)})
+	g, err := New(Facts{History: h, Signers: signers, Now: time.Date(2027, 1, 10, 0, 0, 0, 0, time.UTC)})
 	if err != nil {
 		t.Fatalf("read the proposals: %v", err)
 	}

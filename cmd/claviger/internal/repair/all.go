@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -22,8 +22,8 @@ import (
 type policyRepair struct {
 	command // a copy, so that no state of one policy reaches another
 
-	history    *plan.History
-	steps      []plan.Step
+	history    *history.History
+	steps      []history.Step
 	inJournals bool  // otherwise only the cluster lists the policy
 	leftOut    bool  // none of the keys approves the policy, or it needs no repair
 	err        error // what has stopped its repair
@@ -86,7 +86,7 @@ func advanceEach(repairs []*policyRepair, phase func(*policyRepair) error) {
 // listRepairs returns the journals' policies, by name. It adds the other policies of their teams, because a journal lacks a policy
 // that somebody else has created and that never changed.
 func (c *command) listRepairs(ctx context.Context) (repairs []*policyRepair, _ error) {
-	inJournals := plan.Names(c.entries)
+	inJournals := history.Names(c.entries)
 	names := maps.Clone(inJournals)
 	teams := map[string]bool{}
 	for _, name := range inJournals {
@@ -160,7 +160,7 @@ func (r *policyRepair) readHistory(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
-	r.history, err = plan.NewHistory(&r.clusterState, r.report.Policy, p, r.entries)
+	r.history, err = history.New(&r.clusterState, r.report.Policy, p, r.entries)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (r *policyRepair) readHistory(ctx context.Context, v *connect.View) error {
 }
 
 // mayApprove reports whether one of the keys is an approver before, during or after a plan. An unknown key may be one.
-func mayApprove(signers [][]byte, p *plan.Plan) bool {
+func mayApprove(signers [][]byte, p *history.Plan) bool {
 	documents := []*govern.Document{p.Document}
 	for _, step := range p.Steps {
 		if step.Kind != govern.Create {

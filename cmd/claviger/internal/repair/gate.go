@@ -10,14 +10,14 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 // passGate checks each step, and puts it into the report. It returns the steps before the first one that would undo a
 // removal, and adds a task for that decision. Other refusals stop the command when it is about to sign.
-func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, error) {
+func (c *command) passGate(h *history.History, steps []history.Step) ([]history.Step, error) {
 	g, err := gate.New(gate.Facts{
 		History:     h,
 		Answers:     c.options,
@@ -43,7 +43,7 @@ func (c *command) passGate(h *plan.History, steps []plan.Step) ([]plan.Step, err
 
 // checkChain returns the steps that pass the gate, with their verdicts. A chain counts by its result, so the steps before
 // a refused one are checked again without the rest.
-func (c *command) checkChain(g *gate.Gate, steps []plan.Step) (_ []plan.Step, verdicts []*gate.Verdict) {
+func (c *command) checkChain(g *gate.Gate, steps []history.Step) (_ []history.Step, verdicts []*gate.Verdict) {
 	for i, step := range steps {
 		decisive := decisiveStep(steps, i)
 		asksFor := func(right access.Right) bool {
@@ -68,15 +68,15 @@ func (c *command) checkChain(g *gate.Gate, steps []plan.Step) (_ []plan.Step, ve
 }
 
 // decisiveStep returns steps[i], or for a creation the change that replaces its document.
-func decisiveStep(steps []plan.Step, i int) plan.Step {
-	change := slices.IndexFunc(steps, func(s plan.Step) bool { return s.Kind == govern.Change })
+func decisiveStep(steps []history.Step, i int) history.Step {
+	change := slices.IndexFunc(steps, func(s history.Step) bool { return s.Kind == govern.Change })
 	if steps[i].Kind == govern.Create && change >= 0 {
 		return steps[change]
 	}
 	return steps[i]
 }
 
-func (c *command) decisionTask(h *plan.History, refusal *gate.Refusal, step plan.Step) plan.Task {
+func (c *command) decisionTask(h *history.History, refusal *gate.Refusal, step history.Step) history.Task {
 	says := strings.Split(refusal.Error(), "\n")
 	isQuestion := slices.ContainsFunc(c.report.Questions, func(q stepReport) bool { return q.ID == refusal.Removal })
 	unanswered, _ := h.MissingAnswer(step, refusal.Right, c.options)
@@ -98,12 +98,12 @@ func (c *command) decisionTask(h *plan.History, refusal *gate.Refusal, step plan
 		says = append(says, fmt.Sprintf("if only another approver's journal has it, give it up with --skip %.*s",
 			idDigits, refusal.Removal))
 	}
-	return plan.Task{ID: cmp.Or(refusal.Removal, unanswered, step.ID), Kind: "removal", Says: says}
+	return history.Task{ID: cmp.Or(refusal.Removal, unanswered, step.ID), Kind: "removal", Says: says}
 }
 
 // keepEvidence copies what other journals prove about lost statements, and the signer's answers about them, into the
 // signer's own journals. A grant and its revocation that were both lost leave no other trace of their repair.
-func (c *command) keepEvidence(h *plan.History) {
+func (c *command) keepEvidence(h *history.History) {
 	cluster := c.clusterState.ClusterID
 	for _, path := range journal.Paths(c.keys...) {
 		own, _ := journal.Statements(c.s, []string{path}, cluster) // readJournals has reported any damage
@@ -127,8 +127,8 @@ func (c *command) keepEvidence(h *plan.History) {
 var errNoApprover = errors.New("your key is not an approver")
 
 // explainWhoMustSign is for a key that only a lost change makes an approver. Its journal may be the only one with that change.
-func (c *command) explainWhoMustSign(policy string, steps []plan.Step) error {
-	approvers := steps[slices.IndexFunc(steps, func(s plan.Step) bool { return s.Missing() > 0 })].Before.Approvers
+func (c *command) explainWhoMustSign(policy string, steps []history.Step) error {
+	approvers := steps[slices.IndexFunc(steps, func(s history.Step) bool { return s.Missing() > 0 })].Before.Approvers
 	cover, err := newCoverage(&approvers, nil)
 	if err != nil {
 		return err

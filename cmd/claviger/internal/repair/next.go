@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -260,7 +260,7 @@ func (c *command) adviceBeforeConfirmation() string {
 }
 
 // mayLeadToSteps reports whether more steps may follow once a task is done.
-func mayLeadToSteps(t plan.Task) bool { return isRequired(t) && t.Kind != "secret" }
+func mayLeadToSteps(t history.Task) bool { return isRequired(t) && t.Kind != "secret" }
 
 // isRequired reports whether a task must be done or skipped before the confirmation. A task without an ID is only advice.
-func isRequired(t plan.Task) bool { return !t.ID.IsZero() }
+func isRequired(t history.Task) bool { return !t.ID.IsZero() }

@@ -14,16 +14,16 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/registers"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 // repairPolicy plans the chain of statements that repairs one policy, and shows it. With --key, it also signs and submits it.
-func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
+func (c *command) repairPolicy(ctx context.Context, h *history.History) error {
 	steps, err := c.planPolicy(ctx, h)
 	if err != nil {
 		return err
@@ -50,10 +50,10 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 }
 
 // knowsHolders reports whether the holders of the policy's keys were read. A policy that does not exist has none.
-func (c *command) knowsHolders(h *plan.History) bool { return c.options.Usage != nil || !h.Exists }
+func (c *command) knowsHolders(h *history.History) bool { return c.options.Usage != nil || !h.Exists }
 
 // planPolicy shows the steps that repair one policy, and returns them if they may be signed.
-func (c *command) planPolicy(ctx context.Context, h *plan.History) ([]plan.Step, error) {
+func (c *command) planPolicy(ctx context.Context, h *history.History) ([]history.Step, error) {
 	c.report.Policy = h.Policy.ID
 	c.report.Name = h.Policy.Name
 	// readClusterState can add to h.Damage. With --ignore-damaged, the damage is reported even if readClusterState fails.
@@ -71,7 +71,7 @@ func (c *command) planPolicy(ctx context.Context, h *plan.History) ([]plan.Step,
 		return nil, err
 	}
 
-	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, plan.Step.ExceedsJournal) {
+	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, history.Step.ExceedsJournal) {
 		return nil, cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
 			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
 	}
@@ -79,7 +79,7 @@ func (c *command) planPolicy(ctx context.Context, h *plan.History) ([]plan.Step,
 }
 
 // planSteps returns the linked chain of statements to sign. It records them in the report, with the open questions and tasks.
-func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
+func (c *command) planSteps(h *history.History) ([]history.Step, error) {
 	p := c.askQuestions(h)
 	c.threshold = int(p.Document.Approvers.Threshold)
 	c.addSignersToSecretTasks()
@@ -110,7 +110,7 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 
 // readClusterState reads how far the policy's repair has progressed. With --key, it also reads the holders of the policy's
 // keys (the stores, disks and programs that need them), and checks for lost secrets.
-func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
+func (c *command) readClusterState(ctx context.Context, h *history.History) error {
 	if !h.Exists {
 		c.addLostSecretTasks(h, nil)
 		return nil
@@ -143,7 +143,7 @@ func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 }
 
 // findLostSecrets compares the secrets in the journals with those in the cluster, and adds a task for each lost write.
-func (c *command) findLostSecrets(ctx context.Context, h *plan.History) error {
+func (c *command) findLostSecrets(ctx context.Context, h *history.History) error {
 	if !slices.ContainsFunc(c.entries, func(e journal.Entry) bool { return e.Secret != "" && e.Policy == h.Policy.ID }) {
 		return nil
 	}
@@ -163,7 +163,7 @@ func (c *command) findLostSecrets(ctx context.Context, h *plan.History) error {
 	})
 }
 
-func (c *command) addLostSecretTasks(h *plan.History, stored []api.SecretInfo) {
+func (c *command) addLostSecretTasks(h *history.History, stored []api.SecretInfo) {
 	for _, task := range h.LostSecrets(stored) {
 		if c.report.NameTaken {
 			task.Command = append(task.Command, "--id", h.Policy.ID.String())
@@ -172,7 +172,7 @@ func (c *command) addLostSecretTasks(h *plan.History, stored []api.SecretInfo) {
 	}
 }
 
-func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == plan.LostHolders }
+func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == history.LostHolders }
 
 // readProgress asks the cluster whether the policy still awaits --confirm or --all-started.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
@@ -203,14 +203,14 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 // completeChain returns the plan's steps, followed by those that need a flag: moves, the confirmation, --all-started
 // and a retirement. The confirmation always needs --confirm. If it were implied whenever no steps are left, a second
 // approver who runs the command just after the first has applied the steps would confirm by accident.
-func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step, error) {
+func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history.Step, error) {
 	steps := p.Steps
 	for _, text := range c.moves {
 		move, err := c.answerConflict(text)
 		if err != nil {
 			return nil, err
 		}
-		steps = append(steps, plan.Step{Statement: move, Before: p.Document})
+		steps = append(steps, history.Step{Statement: move, Before: p.Document})
 	}
 
 	incomplete := len(p.Steps) > 0 || c.report.blocksConfirmation()
@@ -219,7 +219,7 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 			"If another approver has written a file with --out, add --with FILE, which may settle them")
 	}
 	if c.confirm && c.report.Unconfirmed {
-		steps = append(steps, plan.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
+		steps = append(steps, history.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
 	}
 
 	if err := c.checkAllStarted(incomplete); err != nil {
@@ -227,8 +227,8 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 	}
 	if c.allStarted && c.report.AwaitsAllStarted {
 		// --all-started is expressed as a move of the placeholder for the lost holders.
-		end := govern.Statement{Kind: govern.MoveHolders, Holders: plan.LostHolders, Counter: current.Counter}
-		steps = append(steps, plan.Step{Statement: end, Before: p.Document})
+		end := govern.Statement{Kind: govern.MoveHolders, Holders: history.LostHolders, Counter: current.Counter}
+		steps = append(steps, history.Step{Statement: end, Before: p.Document})
 	}
 
 	if p.Retirement != nil {
@@ -236,7 +236,7 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 		if mayRetire {
 			steps = append(steps, *p.Retirement)
 		} else {
-			c.report.Questions = append(c.report.Questions, describeSteps([]plan.Step{*p.Retirement})...)
+			c.report.Questions = append(c.report.Questions, describeSteps([]history.Step{*p.Retirement})...)
 		}
 	}
 	return steps, nil
@@ -256,7 +256,7 @@ func (c *command) answerConflict(text string) (govern.Statement, error) {
 			return st, err
 		}
 	}
-	c.report.Tasks = slices.DeleteFunc(c.report.Tasks, func(t plan.Task) bool { return t.Kind == "conflict" && t.Name == st.Holders })
+	c.report.Tasks = slices.DeleteFunc(c.report.Tasks, func(t history.Task) bool { return t.Kind == "conflict" && t.Name == st.Holders })
 	c.ambiguous = slices.DeleteFunc(c.ambiguous, func(holder string) bool { return holder == st.Holders })
 	return st, nil
 }
@@ -293,7 +293,7 @@ func (c *command) checkAllStarted(incomplete bool) error {
 }
 
 // signSteps signs each step with every --key, records the signatures in the journals, and returns those entries.
-func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.Step) ([]journal.Entry, error) {
+func (c *command) signSteps(ctx context.Context, h *history.History, steps []history.Step) ([]journal.Entry, error) {
 	var signed []journal.Entry
 	var isApprover, needsMoreSignatures bool
 	for i, step := range steps {
@@ -325,7 +325,7 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	}
 	// Check that enough journals were read only when the confirmation is fully signed, because each earlier signer adds a
 	// journal to the --out file.
-	isSignedConfirmation := func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
+	isSignedConfirmation := func(s history.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
 	if slices.ContainsFunc(steps, isSignedConfirmation) {
 		if err := c.checkConfirmation(); err != nil {
 			return nil, err
@@ -338,7 +338,7 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 
 // addSignatures signs a step with every --key, and adds the approvers' signatures to step.Signatures. It reports whether any
 // of the keys is an approver's.
-func (c *command) addSignatures(ctx context.Context, step plan.Step, cleared gate.Clearance) (added bool, err error) {
+func (c *command) addSignatures(ctx context.Context, step history.Step, cleared gate.Clearance) (added bool, err error) {
 	if err := c.cluster.OpenAndAnnounceSigning(); err != nil {
 		return false, err
 	}
@@ -359,7 +359,7 @@ func (c *command) addSignatures(ctx context.Context, step plan.Step, cleared gat
 	return added, nil
 }
 
-func signaturesOf(step plan.Step) [][]byte { return slices.Collect(maps.Values(step.Signatures)) }
+func signaturesOf(step history.Step) [][]byte { return slices.Collect(maps.Values(step.Signatures)) }
 
 func (c *command) writeForNextApprover(signed []journal.Entry) error {
 	if c.out == "" {
@@ -396,7 +396,7 @@ func (c *command) entriesForNextApprover(signed []journal.Entry) []journal.Entry
 
 // submitSteps sends the steps in order, up to the first one that needs more signatures. A creation is held back until the step
 // after it is fully signed too, because the first document may allow a build that was revoked later.
-func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
+func (c *command) submitSteps(ctx context.Context, steps []history.Step) error {
 	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		at := journal.At(&c.clusterState, v.Target.Now())
 		var failed error
@@ -431,7 +431,7 @@ func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 }
 
 // adviceAfterFailure tells the user how to continue after the submission of a step has failed with err.
-func adviceAfterFailure(step plan.Step, err error) string {
+func adviceAfterFailure(step history.Step, err error) string {
 	advice := "Run the command again: it continues with what is still missing"
 	if step.Kind == govern.Create {
 		advice += ". If the team is lost too, its operators run 'claviger repair' first. If the policy's creator has left the team, they add that key for this step"

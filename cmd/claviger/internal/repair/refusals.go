@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -17,7 +17,7 @@ const unverifiedReportNote = "a host can cause this report with outdated or forg
 
 // reportedRefusals returns a task for each key that a workload reports as refused, unless the cluster's state or the planned
 // steps resolve the refusal. Such a report cannot be verified, so it leads only to advice, and never to a signature.
-func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []plan.Task) {
+func (c *command) reportedRefusals(p *api.Policy, repaired *history.Plan) (tasks []history.Task) {
 	usage := c.options.Usage
 	if usage == nil {
 		return nil
@@ -30,7 +30,7 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 			continue
 		}
 		name := admin.RefusedKeyName(&h)
-		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, clusterstatus.BuildText(*h.Build))}}
+		task := history.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, clusterstatus.BuildText(*h.Build))}}
 		var open bool
 		if h.Wanted.Reason == api.WantedConflict {
 			open = c.adviseOnConflict(&task, p, h.Wanted)
@@ -47,7 +47,7 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 // adviseOnConflict completes the task for a key name whose version is in doubt, and reports whether the task is still open. It
 // suggests a command only if nothing contradicts the version in the workload's key record, which the workload stores beside
 // its data.
-func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted) (open bool) {
+func (c *command) adviseOnConflict(task *history.Task, p *api.Policy, w *api.Wanted) (open bool) {
 	name := task.Name
 	task.Kind = "conflict"
 	task.Name = api.HolderProgram + ":" + name
@@ -125,7 +125,7 @@ func (c *command) isContradicted(name string, w *api.Wanted) bool {
 
 // adviseOnRotation completes the task for a version that the cluster does not have, or derives from another root. It reports
 // whether the task is still open. It suggests a command only for the next version, and only if the report names its root.
-func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *plan.Plan, w *api.Wanted) (open bool) {
+func (c *command) adviseOnRotation(task *history.Task, p *api.Policy, repaired *history.Plan, w *api.Wanted) (open bool) {
 	task.Says = append(task.Says, admin.WantedText(w))
 	hasRoot := w.Generation <= c.clusterState.Generation && (w.Root.IsZero() || slices.Contains(c.clusterState.GenerationIDs, w.Root))
 	if !hasRoot {
@@ -136,7 +136,7 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 	}
 	exists := w.Counter <= p.Counter
 	anyRootFits := w.Reason == api.WantedMissing && w.Root.IsZero()
-	isRepeated := slices.ContainsFunc(repaired.Steps, func(s plan.Step) bool { return s.Kind == govern.RotateKeys && s.Counter == w.Counter })
+	isRepeated := slices.ContainsFunc(repaired.Steps, func(s history.Step) bool { return s.Kind == govern.RotateKeys && s.Counter == w.Counter })
 	isAvailable := exists && (anyRootFits || p.RootOf(w.Counter) == w.Generation)
 	if isRepeated || isAvailable {
 		return false

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -12,9 +12,9 @@ import (
 func TestReportOfAnUnknownRootIsMarkedAsUnverified(t *testing.T) {
 	t.Parallel()
 	c := &command{clusterState: api.Cluster{Generation: 1, GenerationIDs: []api.ID{{1}}}}
-	var task plan.Task
+	var task history.Task
 	wanted := &api.Wanted{Reason: api.WantedMissing, Generation: 1, Counter: 1, Root: api.ID{3}}
-	c.adviseOnRotation(&task, &api.Policy{Counter: 1}, &plan.Plan{}, wanted)
+	c.adviseOnRotation(&task, &api.Policy{Counter: 1}, &history.Plan{}, wanted)
 	if !slices.Contains(task.Says, unverifiedReportNote) {
 		t.Errorf("the advice lacks the note that the report is unverified: %q", task.Says)
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -44,7 +44,7 @@ type command struct {
 	answered     bool            // the user has answered a question at the terminal
 	clusterState api.Cluster     // at the start of this run
 	entries      []journal.Entry // the journals' entries about this cluster
-	options      plan.Options
+	options      history.Options
 	verdicts     []*gate.Verdict // one for each step of the report
 	report       report
 }
@@ -57,7 +57,7 @@ func Command(s *cli.Streams) *cobra.Command {
 		report: report{
 			Steps:          []stepReport{},
 			Questions:      []stepReport{},
-			Tasks:          []plan.Task{},
+			Tasks:          []history.Task{},
 			Warnings:       gate.Warnings{},
 			UnreadJournals: []string{},
 			UnreadWriters:  []string{},
@@ -155,7 +155,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 		c.reader = &admin.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
 	}
 
-	var history *plan.History
+	var h *history.History
 	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		c.clusterState = v.FromLeader(ctx)
 		if err := c.selectEntries(); err != nil {
@@ -170,11 +170,11 @@ func (c *command) run(ctx context.Context, args []string) error {
 		if len(args) == 0 {
 			return c.surveyCluster(ctx, v)
 		}
-		history, err = c.findHistory(ctx, v, args[0])
+		h, err = c.findHistory(ctx, v, args[0])
 		if err != nil {
 			return err
 		}
-		return c.checkNameTaken(ctx, v, history)
+		return c.checkNameTaken(ctx, v, h)
 	})
 	if err != nil {
 		return err
@@ -183,8 +183,8 @@ func (c *command) run(ctx context.Context, args []string) error {
 	if c.all {
 		return c.repairAll(ctx)
 	}
-	if history != nil {
-		if err := c.repairPolicy(ctx, history); err != nil {
+	if h != nil {
+		if err := c.repairPolicy(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -192,9 +192,9 @@ func (c *command) run(ctx context.Context, args []string) error {
 }
 
 // checkNameTaken notes in the report whether another policy has taken the name since the loss.
-func (c *command) checkNameTaken(ctx context.Context, v *connect.View, history *plan.History) error {
-	named, err := admin.Find(ctx, v, history.Policy.Name)
-	c.report.NameTaken = named != nil && named.ID != history.Policy.ID
+func (c *command) checkNameTaken(ctx context.Context, v *connect.View, h *history.History) error {
+	named, err := admin.Find(ctx, v, h.Policy.Name)
+	c.report.NameTaken = named != nil && named.ID != h.Policy.ID
 	return err
 }
 
@@ -203,7 +203,7 @@ const idDigits = 16
 
 // readAnswers sets c.options from --skip, --repeat, and the earlier skips that the journals record. --repeat overrides a skip.
 func (c *command) readAnswers() error {
-	c.options = plan.Answers(c.entries)
+	c.options = history.Answers(c.entries)
 	for i, prefix := range slices.Concat(c.skip, c.repeat) {
 		id, found := c.findStatement(prefix)
 		if !found {
@@ -236,7 +236,7 @@ func (c *command) recordSkips() {
 	if !c.shouldSign() {
 		return
 	}
-	recorded := plan.Answers(c.entries).Skip
+	recorded := history.Answers(c.entries).Skip
 	for id, skipped := range c.options.Skip {
 		if skipped && !recorded[id] {
 			journal.Append(c.s, journal.Paths(c.keys...), journal.Entry{Cluster: c.clusterState.ClusterID, Skip: id})
@@ -246,11 +246,11 @@ func (c *command) recordSkips() {
 
 // findHistory returns the history of the policy with the given name or id. It resolves a name through the journals and not
 // through the cluster, because another policy may have taken that name since the loss.
-func (c *command) findHistory(ctx context.Context, v *connect.View, which string) (*plan.History, error) {
+func (c *command) findHistory(ctx context.Context, v *connect.View, which string) (*history.History, error) {
 	// Ignore the skips at first, so that a skipped policy can still be named. They only decide between several matches.
 	withoutSkips := slices.DeleteFunc(slices.Clone(c.entries), isSkipEntry)
 	var ids []api.ID
-	for id, name := range plan.Names(withoutSkips) {
+	for id, name := range history.Names(withoutSkips) {
 		if name == which || id.String() == strings.TrimPrefix(which, "POLICY:") {
 			ids = append(ids, id)
 		}
@@ -269,7 +269,7 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 	if err != nil {
 		return nil, err
 	}
-	return plan.NewHistory(&c.clusterState, ids[0], p, c.entries)
+	return history.New(&c.clusterState, ids[0], p, c.entries)
 }
 
 // surveyCluster is the mode without a POLICY. It lists the operators' lost statements, and the policies that need a repair.
@@ -278,10 +278,10 @@ func (c *command) surveyCluster(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
-	tasks, damage := plan.LostOperatorStatements(&c.clusterState, &mandate.Operators, c.entries)
+	tasks, damage := history.LostOperatorStatements(&c.clusterState, &mandate.Operators, c.entries)
 	c.addTasks(tasks...)
 
-	names := plan.Names(c.entries)
+	names := history.Names(c.entries)
 	for _, id := range slices.SortedFunc(maps.Keys(names), func(a, b api.ID) int { return cmp.Compare(names[a], names[b]) }) {
 		h, err := c.findHistory(ctx, v, id.String())
 		if err != nil {
@@ -318,7 +318,7 @@ func uncheckedPoliciesAdvice(checked int) string {
 }
 
 // surveyPolicy adds a task if the repair of a policy has not ended.
-func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.History) error {
+func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *history.History) error {
 	state := "lacks statements"
 	p := h.Plan(c.options)
 	lacksNothing := len(p.Steps) == 0 && len(p.Questions) == 0 && len(p.Tasks) == 0
@@ -336,7 +336,7 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 		state = "has a repair that has not ended with --all-started"
 	}
 	name := h.Policy.Name
-	c.addTasks(plan.Task{
+	c.addTasks(history.Task{
 		Kind:      "policy",
 		Name:      name,
 		Says:      []string{name + " " + state},
@@ -347,6 +347,6 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 }
 
 // addTasks adds the tasks to the report, except for those that were skipped.
-func (c *command) addTasks(tasks ...plan.Task) {
-	c.report.Tasks = append(c.report.Tasks, slices.DeleteFunc(tasks, func(t plan.Task) bool { return c.options.Skip[t.ID] })...)
+func (c *command) addTasks(tasks ...history.Task) {
+	c.report.Tasks = append(c.report.Tasks, slices.DeleteFunc(tasks, func(t history.Task) bool { return c.options.Skip[t.ID] })...)
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/registers"
-	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -20,22 +20,22 @@ import (
 
 // report is the output of 'claviger repair'.
 type report struct {
-	Policy           api.ID        `json:"policy,omitzero"`
-	Name             string        `json:"name,omitempty"`
-	NameTaken        bool          `json:"name_taken,omitempty"`
-	Journals         []string      `json:"journals"`
-	Steps            []stepReport  `json:"steps"`
-	Questions        []stepReport  `json:"questions"`
-	Tasks            []plan.Task   `json:"todo"`
-	Warnings         gate.Warnings `json:"warnings"`
-	Unconfirmed      bool          `json:"unconfirmed"`
-	UnopenedStores   uint64        `json:"unopened_stores"`
-	UnreadJournals   []string      `json:"unread_journals"` // names of approvers
-	UnreadWriters    []string      `json:"unread_writers"`  // names of writers whose journals were not read
-	AwaitsAllStarted bool          `json:"awaits_all_started"`
-	File             string        `json:"file,omitempty"`
-	Complete         bool          `json:"complete"`
-	Next             string        `json:"next"`
+	Policy           api.ID         `json:"policy,omitzero"`
+	Name             string         `json:"name,omitempty"`
+	NameTaken        bool           `json:"name_taken,omitempty"`
+	Journals         []string       `json:"journals"`
+	Steps            []stepReport   `json:"steps"`
+	Questions        []stepReport   `json:"questions"`
+	Tasks            []history.Task `json:"todo"`
+	Warnings         gate.Warnings  `json:"warnings"`
+	Unconfirmed      bool           `json:"unconfirmed"`
+	UnopenedStores   uint64         `json:"unopened_stores"`
+	UnreadJournals   []string       `json:"unread_journals"` // names of approvers
+	UnreadWriters    []string       `json:"unread_writers"`  // names of writers whose journals were not read
+	AwaitsAllStarted bool           `json:"awaits_all_started"`
+	File             string         `json:"file,omitempty"`
+	Complete         bool           `json:"complete"`
+	Next             string         `json:"next"`
 
 	advice         string // Next, without what has happened
 	unopened       registers.Unopened
@@ -67,11 +67,11 @@ type stepReport struct {
 	Done    bool          `json:"done"`
 	Missing int           `json:"missing,omitempty"` // the number of signatures still needed
 
-	optional   bool // see plan.Step
+	optional   bool // see history.Step
 	endsRepair bool // this is the statement of --all-started
 }
 
-func describeSteps(steps []plan.Step) []stepReport {
+func describeSteps(steps []history.Step) []stepReport {
 	list := []stepReport{}
 	for _, step := range steps {
 		says := gate.ExplainStep(&step.Statement, step.Before)
@@ -83,7 +83,7 @@ func describeSteps(steps []plan.Step) []stepReport {
 				says = append(says, fmt.Sprintf("repeats the lost change with id %.*s", idDigits, id))
 			}
 		}
-		ends := step.Kind == govern.MoveHolders && step.Holders == plan.LostHolders
+		ends := step.Kind == govern.MoveHolders && step.Holders == history.LostHolders
 		if ends {
 			says = []string{"declares that EVERY workload has started and used its keys since the recovery",
 				"a key name that the cluster does not know then counts as new, and gets the newest version"}
@@ -102,7 +102,7 @@ func (s *stepReport) title() string {
 
 // askQuestions returns the plan. If the command is about to sign at a terminal, it first lets the approver answer the plan's
 // questions, and plans again after each answer.
-func (c *command) askQuestions(h *plan.History) *plan.Plan {
+func (c *command) askQuestions(h *history.History) *history.Plan {
 	in, isFile := c.s.In.(*os.File)
 	isTerminal := isFile && term.IsTerminal(int(in.Fd()))
 	if !isTerminal || c.s.JSON || !c.shouldSign() {
@@ -113,9 +113,9 @@ func (c *command) askQuestions(h *plan.History) *plan.Plan {
 	asked := map[api.ID]bool{}
 	for {
 		p := h.Plan(c.options)
-		at := slices.IndexFunc(p.Questions, func(q plan.Step) bool {
+		at := slices.IndexFunc(p.Questions, func(q history.Step) bool {
 			// Do not ask about a statement that is also a step, because skipping it would drop its revocations too.
-			isStep := slices.ContainsFunc(p.Steps, func(s plan.Step) bool { return s.ID == q.ID })
+			isStep := slices.ContainsFunc(p.Steps, func(s history.Step) bool { return s.ID == q.ID })
 			tooEarly := q.Kind == govern.RetireKeys && !c.confirm
 			return !asked[q.ID] && !isStep && !tooEarly
 		})

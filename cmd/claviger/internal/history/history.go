@@ -1,9 +1,10 @@
-// Package plan compares journals with a cluster, and computes the statements that repair a policy.
+// Package history joins the signers' journals with the statements that a cluster has. The gate asks a History what was removed,
+// and which statements were lost. A repair signs the latter again.
 //
-// It does not replay the journals. It folds all known statements, lost or not, in the order of their epochs into the state
+// A plan does not replay the journals. It folds all known statements, lost or not, in the order of their epochs into the state
 // that the approvers intended, and compares that state with the cluster's. A repair therefore stores no progress. After an
 // interruption, a second loss or another approver's repair, the next plan contains exactly what is still missing.
-package plan
+package history
 
 import (
 	"cmp"
@@ -51,9 +52,9 @@ type History struct {
 	records []*record // the statements that are in the cluster or were lost, oldest first
 }
 
-// NewHistory verifies the journal entries about the policy with the given id. p is the policy in the cluster, or nil if the
+// New verifies the journal entries about the policy with the given id. p is the policy in the cluster, or nil if the
 // cluster does not have it.
-func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entry) (*History, error) {
+func New(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entry) (*History, error) {
 	h := &History{Policy: p, Exists: p != nil, cluster: c, entries: entries, byID: map[api.ID]*record{}}
 	inJournals := len(entries)
 	if h.Exists {
