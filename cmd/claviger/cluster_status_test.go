@@ -63,7 +63,7 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 	closed := harness.Port(t) // reserved, but without a listener
 	var f connect.Flags
 	f.Register(&cli.Streams{Env: env, Err: io.Discard}, pflag.NewFlagSet("", pflag.ContinueOnError))
-	if err := f.Look(t.Context(), func(ctx context.Context, v *connect.View) error {
+	if err := f.WithAnyMember(t.Context(), func(ctx context.Context, v *connect.View) error {
 		for i := range v.Now.Members {
 			v.Now.Members[i].Lag = new(uint64(0)) // marks this list as the leader's, so that Status does not fetch another
 			if v.Now.Members[i].Slot != "a" {

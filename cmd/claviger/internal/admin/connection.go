@@ -29,9 +29,9 @@ func (c *connection) closeMembers() {
 // shareConnection makes all requests use one connection, until release is called. The reader is then not safe for concurrent use.
 func (r *Reader) shareConnection(ctx context.Context) (release func(), err error) {
 	var view connect.View
-	err = r.Cluster.Believe(ctx, func(_ context.Context, v *connect.View) (err error) {
+	err = r.Cluster.WithCompliantMember(ctx, func(_ context.Context, v *connect.View) (err error) {
 		view = *v
-		view.Client, err = v.Ask(v.Client.NodePolicy(), v.Target.File.Endpoints...) // Believe closes its own client
+		view.Client, err = v.Ask(v.Client.NodePolicy(), v.Target.File.Endpoints...) // WithCompliantMember closes its own client
 		return err
 	})
 	if err != nil {
@@ -52,7 +52,7 @@ func (r *Reader) withConnection(ctx context.Context, use func(context.Context, *
 		defer cancel()
 		return use(ctx, r.shared)
 	}
-	return r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return r.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		c := newConnection(v)
 		defer c.closeMembers()
 		return use(ctx, c)

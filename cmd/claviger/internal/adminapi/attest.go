@@ -30,7 +30,7 @@ func (r *request) attestEvidence(ctx context.Context) (reply, error) {
 	in.Constraint = constraint.String()
 
 	out := &attestReply{}
-	err = r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err = r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		if err := v.Target.MayJudge(); err != nil {
 			return err
 		}

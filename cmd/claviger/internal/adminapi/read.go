@@ -26,7 +26,7 @@ func (r *request) getStatus(ctx context.Context) (reply, error) {
 }
 
 func (srv *server) readStatus(ctx context.Context, cluster *connect.Flags) (out *statusReply, err error) {
-	err = cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
+	err = cluster.WithCompliantMember(ctx, func(_ context.Context, v *connect.View) error {
 		out = &statusReply{
 			ClusterID: v.Now.ClusterID,
 			Name:      v.Manifest.Name,
@@ -54,7 +54,7 @@ type teamReply struct {
 
 func (r *request) getTeam(ctx context.Context) (reply, error) {
 	var team api.TeamUse
-	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err := r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		team, err = v.Client.Team(ctx, r.team)
 		return err
 	})
@@ -106,7 +106,7 @@ type policyReply struct {
 
 func (r *request) getPolicy(ctx context.Context) (reply, error) {
 	out := &policyReply{}
-	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err := r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		p, events, err := admin.Inspect(ctx, v, r.nameOrID())
 		if err != nil {
 			return err
@@ -129,7 +129,7 @@ type auditReply struct {
 
 func (r *request) readAudit(ctx context.Context) (reply, error) {
 	out := &auditReply{}
-	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err := r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		trail := audit.Trail{Client: v.Client, Policy: r.nameOrID(), Now: v.Target.Now, Session: r.newReader().Session}
 		out.Page, err = trail.Read(ctx, r.cursor)
 		return err

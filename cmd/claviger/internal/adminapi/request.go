@@ -163,7 +163,7 @@ func (r *request) checkPinnedID(ctx context.Context) error {
 }
 
 func (r *request) fetchPolicy(ctx context.Context) (p api.Policy, err error) {
-	err = r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err = r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		p, err = v.Client.Policy(ctx, r.nameOrID())
 		return err
 	})

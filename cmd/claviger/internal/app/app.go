@@ -141,7 +141,7 @@ func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic 
 
 	var answer []byte
 	guessed := f.constraint == ""
-	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		if err := v.Target.MaySend(f.url); err != nil {
 			return err
 		}

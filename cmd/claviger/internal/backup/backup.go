@@ -283,7 +283,7 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 					return err
 				}
 				registers.AllowForStores(cmd, &f, b.Manifest)
-				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) error {
+				err := f.WithCompliantMember(ctx, func(ctx context.Context, c *connect.View) error {
 					return v.compareWithCluster(ctx, c, b.Manifest)
 				})
 				if err != nil {

@@ -129,7 +129,7 @@ func (h *managedHost) verifyBackup(ctx context.Context, b *backup.Backup, v *rep
 	if err := b.Load(); err != nil {
 		return err
 	}
-	return h.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
+	return h.cluster.WithCompliantMember(ctx, func(ctx context.Context, c *connect.View) (err error) {
 		v.Changed, err = registers.Compare(ctx, c, b.Manifest)
 		v.Signed = new(err == nil) // Compare also verifies the signature
 		return err

@@ -65,7 +65,7 @@ To free capacity, save the list, delete every line that may belong to a legitima
 // listBindings returns the cluster's bindings, oldest first, without those of --keep.
 func (f *bindingsFlags) listBindings(cmd *cobra.Command) (list []api.Binding, err error) {
 	var simulated bool
-	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+	err = f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 		simulated = v.Manifest.Root.Simulated
 		list, err = v.Client.Bindings(ctx)
 		return connect.Unreached(err)

@@ -58,7 +58,7 @@ func describeLeaveOnStop(on bool) []string {
 }
 
 func showLeaveOnStop(ctx context.Context, s *cli.Streams, cluster *connect.Flags) error {
-	return cluster.Look(ctx, func(ctx context.Context, v *connect.View) error {
+	return cluster.WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
 		now := v.FromLeader(ctx)
 		setting := &api.LeaveOnStop{Enabled: now.LeaveOnStop}
 		return s.Print(setting, func(w io.Writer) {

@@ -111,7 +111,7 @@ func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
 	if f.hasSigningFlags() {
 		return cli.Usagef("--key, --with and --out require --by and --allow, or --withdraw")
 	}
-	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		moves := v.FromLeader(ctx).Moves
 		// The conversion only changes the JSON tags.
 		view := struct {

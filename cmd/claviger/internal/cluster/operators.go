@@ -96,7 +96,7 @@ func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error
 	if err := cli.Unused(cmd, reason, "key", "with", "out", "old-shares", "threshold"); err != nil {
 		return err
 	}
-	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
 		mandate, err := v.Now.Mandate(v.Manifest) // the operators and the node policy in force
 		if err != nil {

@@ -260,7 +260,7 @@ func (f *policyFlags) showPolicy(cmd *cobra.Command, s *cli.Streams) error {
 	if f.hasSigningFlags() {
 		return cli.Usagef("--key, --with and --out require --add or --remove, or --renew")
 	}
-	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
 		p, err := v.Now.Policy(v.Manifest)
 		if err != nil {

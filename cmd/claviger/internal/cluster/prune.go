@@ -70,7 +70,7 @@ func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error 
 	if len(archives) == 0 {
 		return cli.Usagef("there is no archive in %s: specify the data directory of a node, or of claviger-archive", dir)
 	}
-	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		current, err := requireSettled(v.FromLeader(ctx))
 		if err != nil {
 			return err

@@ -114,7 +114,7 @@ func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, e
 	if f.everyConstraint {
 		return append([]string{"stores that have not been opened are counted only with --policy"}, registers.UnopenedWarning...), nil
 	}
-	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	err = f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		unopened, err := registers.FindUnopened(ctx, v, f.constraint)
 		warning = unopened.Warning()
 		return err
@@ -167,7 +167,7 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	}
 	registers.AllowForStores(cmd, &f.cluster, m)
 	var a *registers.Acceptance
-	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+	err = f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 		a, err = registers.AcceptAll(ctx, v, m, pending...)
 		return err
 	})

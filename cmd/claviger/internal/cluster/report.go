@@ -139,7 +139,7 @@ func (f *reportFlags) gatherReport(ctx context.Context, s *cli.Streams) (*siteRe
 		})
 	}
 	if target != nil {
-		r.noteFailure("cluster", f.cluster.Look(ctx, r.addCluster))
+		r.noteFailure("cluster", f.cluster.WithAnyMember(ctx, r.addCluster))
 	}
 	asked.Wait()
 	for _, n := range r.Nodes {

@@ -44,7 +44,7 @@ removed domain receives no certificates until its approvers remove that name.` +
 				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain or --remove-domain")
 			}
 			var current api.TeamUse
-			err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+			err := f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 				current, err = v.Client.Team(ctx, args[0])
 				return connect.Unreached(err)
 			})

@@ -217,7 +217,7 @@ func (t *Folder) lacksJoinKey(ctx context.Context, n *FolderNode) bool {
 // savePolicy fetches the cluster's state, verifies its node policy, and saves that policy in the folder.
 func (t *Folder) savePolicy(ctx context.Context) (status api.Cluster, err error) {
 	flags := &connect.Flags{Streams: t.Streams, Cluster: t.ClusterFile(), Sim: t.Sim, Timeout: t.Timeout}
-	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
+	err = flags.WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
 		status = v.FromLeader(ctx)
 		if _, err := status.Policy(v.Manifest); err != nil {
 			return err

@@ -93,7 +93,7 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.
 	if err := files.Keeps(f.out, protected); err != nil {
 		return err
 	}
-	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx) // a follower may not have applied the last statement yet
 		body, says, err := build(v.Now, v.Manifest)
 		if err != nil {

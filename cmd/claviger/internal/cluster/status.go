@@ -61,7 +61,7 @@ before the current epoch and node policy. Do not redirect the output to the file
 			if pin {
 				return printCurrentFile(cmd.Context(), &cluster)
 			}
-			return cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			return cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				status := clusterstatus.Status(ctx, v)
 				if operator != nil {
 					status.ListFirmware(ctx, &cluster, operator)
@@ -78,7 +78,7 @@ before the current epoch and node policy. Do not redirect the output to the file
 }
 
 func printCurrentFile(ctx context.Context, cluster *connect.Flags) error {
-	return cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		file, err := minimums.CurrentFile(ctx, cluster.Streams, v)
 		if err != nil {
 			return err

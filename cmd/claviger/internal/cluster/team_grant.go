@@ -30,7 +30,7 @@ func (g *TeamGrant) Ensure(ctx context.Context) error {
 	f := &statementFlags{cluster: g.Cluster, keys: g.OperatorKeys}
 	for {
 		var ch *adminChange
-		err := g.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		err := g.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 			ch, err = g.prepareNext(ctx, v, f)
 			return err
 		})
@@ -43,7 +43,7 @@ func (g *TeamGrant) Ensure(ctx context.Context) error {
 		if err := g.Confirm(append([]string{fmt.Sprintf("in the cluster %q, id %s:", ch.Name, ch.ClusterID)}, ch.Says...)); err != nil {
 			return err
 		}
-		err = g.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		err = g.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 			return f.signAndSubmit(ctx, g.Cluster.Streams, v.Client, ch)
 		})
 		if err != nil {

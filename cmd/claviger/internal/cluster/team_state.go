@@ -22,7 +22,7 @@ type teamState struct {
 }
 
 func readTeam(ctx context.Context, cluster *connect.Flags, name string) (team *teamState, err error) {
-	err = cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		use, err := v.Client.Team(ctx, name)
 		if err != nil {
 			return connect.Unreached(err)

@@ -52,7 +52,7 @@ func firmwareRiskOf(health []MemberHealth) (r FirmwareRisk) {
 func (c *View) ListFirmware(ctx context.Context, cluster *connect.Flags, operator ed25519.PrivateKey) {
 	r := &c.FirmwareRisk
 	all := map[api.ID]api.FirmwareUse{} // the most recent use of each key or policy
-	err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err := cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		req, err := api.NewFirmwareRequest(operator, v.Now.ClusterID, v.Now.Epoch, v.Target.Now())
 		if err != nil {
 			return err

@@ -97,7 +97,7 @@ const mayStopPollInterval = time.Second
 
 // printMayStop prints whether the node can be stopped. If it cannot, the returned error sets the exit code.
 func printMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
-	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		stop, err := MayStop(Status(ctx, v), slot, maxUnavailable)
 		if err != nil {
 			return err
@@ -126,7 +126,7 @@ func awaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavail
 	var lastReason string
 	for {
 		var stop Stop
-		err := quiet.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		err := quiet.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 			stop, err = MayStop(Status(ctx, v), slot, maxUnavailable)
 			return err
 		})

@@ -77,7 +77,7 @@ func TestCommandsSkipAnEndedEpoch(t *testing.T) {
 		f := &Flags{Streams: &cli.Streams{Err: io.Discard}, Cluster: "cluster.json", Sim: "world.json", Timeout: time.Minute}
 		epochThrough := func(endpoints ...string) (epoch uint64, err error) {
 			f.endpoints = endpoints
-			err = f.Believe(t.Context(), func(_ context.Context, v *View) error {
+			err = f.WithCompliantMember(t.Context(), func(_ context.Context, v *View) error {
 				epoch = v.Now.Epoch
 				return nil
 			})

@@ -196,17 +196,17 @@ func (f *Flags) WaitsFor(v *View, what string) {
 	v.stopNotice = Patiently(f.Streams, what, f.Timeout)
 }
 
-// Look fetches the cluster's status from one member, and passes it to the callback, with a context that ends after --timeout.
-// It also accepts members that do not satisfy the node policy, because operators must be able to repair a policy that no
-// member satisfies.
-func (f *Flags) Look(ctx context.Context, use func(context.Context, *View) error) error {
+// WithAnyMember fetches the cluster's status from one member, and passes it to the callback, with a context that ends after
+// --timeout. It also accepts members that do not satisfy the node policy, because operators must be able to repair a policy
+// that no member satisfies.
+func (f *Flags) WithAnyMember(ctx context.Context, use func(context.Context, *View) error) error {
 	const anyMember = true
 	return f.withView(ctx, anyMember, use)
 }
 
-// Believe is like Look, but accepts only members that satisfy the node policy. Use it when the command acts on what the
-// members report.
-func (f *Flags) Believe(ctx context.Context, use func(context.Context, *View) error) error {
+// WithCompliantMember is like WithAnyMember, but accepts only members that satisfy the node policy. Use it when the command
+// acts on what the members report.
+func (f *Flags) WithCompliantMember(ctx context.Context, use func(context.Context, *View) error) error {
 	const onlyCompliantMembers = false // as the anyMember argument
 	return f.withView(ctx, onlyCompliantMembers, use)
 }

@@ -21,7 +21,7 @@ func TestMemoryRefusesOlderEpochsAndNodePolicies(t *testing.T) {
 		f := &Flags{Streams: &cli.Streams{Err: io.Discard}, Cluster: "cluster.json", Sim: "world.json", Timeout: time.Minute, Memory: m}
 		epochThrough := func(endpoint string) (epoch uint64, err error) {
 			f.endpoints = []string{endpoint}
-			err = f.Believe(t.Context(), func(_ context.Context, v *View) error {
+			err = f.WithCompliantMember(t.Context(), func(_ context.Context, v *View) error {
 				epoch = v.Now.Epoch
 				return nil
 			})

@@ -55,7 +55,7 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map
 	if err != nil {
 		return nil, err
 	}
-	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = r.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		all = nil
 		for _, listed := range policies {
 			if revision, ok := denied[listed.ID]; ok && revision == listed.Accepted {

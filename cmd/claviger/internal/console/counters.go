@@ -40,7 +40,7 @@ func (r *consoleReader) readCounters(ctx context.Context) (all readings) {
 	all.nodes = r.nodes.readCounters(ctx, nodeMetrics)
 	if len(all.nodes) == 0 {
 		log := reading{source: "log"}
-		log.err = r.Cluster.Look(ctx, func(_ context.Context, v *connect.View) error {
+		log.err = r.Cluster.WithAnyMember(ctx, func(_ context.Context, v *connect.View) error {
 			log.served = v.Now.LogSize
 			log.epoch = v.Now.Epoch
 			return nil

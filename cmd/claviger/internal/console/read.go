@@ -132,7 +132,7 @@ func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 		OperatorNames map[string]string `json:"operator_names,omitempty"` // by public key
 		NamesAdvice   string            `json:"names_advice,omitempty"`
 	}{}
-	err := r.Cluster.Look(req.Context(), func(ctx context.Context, v *connect.View) error {
+	err := r.Cluster.WithAnyMember(req.Context(), func(ctx context.Context, v *connect.View) error {
 		mandate, err := v.Now.Mandate(v.Manifest)
 		if err != nil {
 			return err
@@ -270,7 +270,7 @@ func (r *consoleReader) readChanges(ctx context.Context, open []string) (all []p
 	if len(open) == 0 {
 		return nil, nil
 	}
-	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = r.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		for _, name := range open {
 			p, events, err := admin.Inspect(ctx, v, name)
 			if err != nil {
@@ -304,7 +304,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 		SecretsProblem   string           `json:"secrets_problem,omitempty"`
 	}{Effects: map[string]*admin.Trial{}, SameCluster: r.Cluster.SameCluster()}
 	var p api.Policy
-	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
+	err := r.Cluster.WithCompliantMember(req.Context(), func(ctx context.Context, v *connect.View) error {
 		found, events, err := admin.Inspect(ctx, v, which)
 		if err != nil {
 			return err

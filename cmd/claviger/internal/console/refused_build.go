@@ -50,7 +50,7 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 	if len(eventsByPolicy) == 0 {
 		return
 	}
-	_ = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	_ = r.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		for id, events := range eventsByPolicy {
 			p, history, err := admin.Inspect(ctx, v, id)
 			if err != nil || p.ID.String() != id {

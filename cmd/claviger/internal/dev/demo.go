@@ -106,7 +106,7 @@ in apps.`,
 // nothing if an earlier run has done so.
 func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
 	f := connect.Flags{Streams: s, Cluster: d.Cluster, Sim: d.World, Timeout: initTimeout}
-	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		if v.FromLeader(ctx).AWS {
 			return nil
 		}

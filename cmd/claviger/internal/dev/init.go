@@ -353,7 +353,7 @@ func (a *newApp) askForMinimums(ctx context.Context, pinned *clusterfile.File) (
 	if !a.hardware && exists(world) {
 		flags.Sim = world
 	}
-	_ = flags.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	_ = flags.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		current, err = minimums.CurrentFile(ctx, flags.Streams, v)
 		return err
 	})

@@ -104,7 +104,7 @@ func InitGuest(ctx context.Context, f *connect.Flags, name string) (approver str
 
 // register connects to the cluster, and creates the guest's policy there.
 func (g *newGuest) register(ctx context.Context, f *connect.Flags) error {
-	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		return connect.Unreached(g.createPolicy(ctx, f.Streams, v))
 	})
 }

@@ -80,7 +80,7 @@ func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *cluste
 		return err
 	}
 	f := connect.Flags{Streams: s, Cluster: a.clusterFile, Sim: filepath.Join(dir, "world.json"), Timeout: initTimeout}
-	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		id, err := makeDevPolicy(ctx, v, s, filepath.Join(dir, connect.DevOperator), approver, text, d.Policy)
 		if err != nil {
 			return connect.Unreached(err)

@@ -92,7 +92,7 @@ func (t sealTemplate) pinPolicy(ctx context.Context, s *cli.Streams, pinned *clu
 			return nil, err
 		}
 	}
-	err = a.flags.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = a.flags.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		p, _, err := admin.Inspect(ctx, v, a.policy)
 		if err != nil {
 			return connect.Unreached(err)

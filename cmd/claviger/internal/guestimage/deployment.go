@@ -126,7 +126,7 @@ func (b *buildFlags) saveClusterFile(d *deployment) error {
 
 // askCluster looks up the policy and the minimums, and with --key also the names of its secrets.
 func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
-	err := b.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err := b.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		p, events, err := admin.Inspect(ctx, v, b.policy)
 		if err != nil {
 			return connect.Unreached(err)

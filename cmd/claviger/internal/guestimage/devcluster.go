@@ -26,7 +26,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 		return err
 	}
 	u.approver = approver
-	err = cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error { return u.checkBuild(ctx, v, approver) })
+	err = cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error { return u.checkBuild(ctx, v, approver) })
 	if err != nil || u.project == nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 	reader := &admin.Reader{Streams: u.s, Cluster: *cluster, Key: approver}
 	for _, secret := range secrets {
 		path := dev.DevPolicy(u.name) + "/" + secret.Name
-		err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		err := cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 			return connect.Unreached(u.updateSecret(ctx, v, reader, secret))
 		})
 		if err != nil {

@@ -215,7 +215,7 @@ func (p *publisher) confirm(ctx context.Context, title string, says []string) er
 func (p *publisher) finish(ctx context.Context) error {
 	r := &p.result
 	r.CA = filepath.Join(p.out, bundleFile)
-	err := p.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err := p.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		bundle, err := v.Client.Bundle(ctx)
 		if err != nil {
 			return connect.Unreached(err)

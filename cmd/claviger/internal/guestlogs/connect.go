@@ -123,7 +123,7 @@ func (f *guestFlags) describeGuest(ctx context.Context) (logapi.Guest, error) {
 		guest.Authorities, err = f.readAuthorities()
 		return guest, err
 	}
-	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err = f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		guest.Now = v.Target.Now()
 		guest.Authorities, err = v.Client.Bundle(ctx)
 		return connect.Unreached(err)

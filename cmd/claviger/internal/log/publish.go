@@ -108,7 +108,7 @@ func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, cl
 			c.Close()
 		}
 	}
-	err = f.cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
+	err = f.cluster.WithCompliantMember(ctx, func(_ context.Context, v *connect.View) error {
 		// Each node gets an equal share of --timeout, so that a user can give busy nodes more time. It gets at least
 		// connect.LeaderPatience, unless --timeout itself is shorter.
 		share := f.cluster.Timeout / time.Duration(len(v.Now.Members))

@@ -24,10 +24,10 @@ func (s *site) findEpoch(ctx context.Context) (uint64, error) {
 	}
 	flags.MinEpoch = recorded
 	var epoch uint64
-	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
+	err = flags.WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
 		epoch = v.Client.Epoch()
 		if !slices.ContainsFunc(v.Now.Members, isLeader) {
-			epoch = max(epoch, v.NewestEpoch(ctx, connect.LeaderPatience)) // Look waits less long for slow nodes
+			epoch = max(epoch, v.NewestEpoch(ctx, connect.LeaderPatience)) // WithAnyMember waits less long for slow nodes
 		}
 		return nil
 	})

@@ -124,7 +124,7 @@ func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err e
 			return nil, err
 		}
 	}
-	err = s.connectFlags().Look(ctx, func(ctx context.Context, v *connect.View) error {
+	err = s.connectFlags().WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
 		view = clusterstatus.Status(ctx, v)
 		nodePolicy, err := view.Policy(v.Manifest)
 		if err != nil {

@@ -201,7 +201,7 @@ func (s *site) checkMayStop(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return nil
 	}
-	return s.connectFlags().Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return s.connectFlags().WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		view := clusterstatus.Status(ctx, v)
 		if m.isSurvivor(view) {
 			return checkSurvivorMayStop(view)

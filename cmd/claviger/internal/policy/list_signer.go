@@ -80,7 +80,7 @@ func (r *signerReport) readTeam(ctx context.Context, reader *admin.Reader, ownKe
 	if err != nil {
 		return err
 	}
-	return reader.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return reader.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		team, err := v.Client.Team(ctx, r.Team) // fails for a misspelt name, for which nothing would seem to wait
 		if err != nil {
 			return connect.Unreached(err)

@@ -98,7 +98,7 @@ func (f *StepFlags) newSubmission(cmd *cobra.Command, st *govern.Statement, back
 
 func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, which, name string) error {
 	var constraint string
-	err := cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+	err := cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		p, err := v.Client.Policy(ctx, which)
 		if err != nil {
 			return connect.Unreached(err)

@@ -58,7 +58,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
   claviger policy show acme/orders --cluster cluster.json --document >orders.yaml`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			return cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				p, events, err := admin.Inspect(ctx, v, args[0])
 				if err != nil {
 					return connect.Unreached(err)

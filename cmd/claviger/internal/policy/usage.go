@@ -105,7 +105,7 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 		Example: "  claviger key versions acme/orders --cluster cluster.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			return cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				p, events, err := admin.Inspect(ctx, v, args[0])
 				if err != nil {
 					return connect.Unreached(err)

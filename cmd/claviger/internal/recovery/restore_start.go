@@ -163,7 +163,7 @@ func (r *restorer) connectFlags(minEpoch uint64) *connect.Flags {
 func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *clusterstatus.View, err error) {
 	flags := r.connectFlags(minEpoch)
 	flags.Timeout = r.shortTimeout() / 2
-	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
+	err = flags.WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
 		view = clusterstatus.Status(ctx, v)
 		return ctx.Err()
 	})

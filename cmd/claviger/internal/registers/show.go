@@ -31,7 +31,7 @@ func Show(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, constraint
 
 // Count asks a member that satisfies the node policy about a constraint's registers, or about the one with this name.
 func Count(cmd *cobra.Command, cluster *connect.Flags, constraint, name string) (n api.RegisterCount, err error) {
-	err = cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
+	err = cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 		n, err = v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: constraint, Name: name})
 		return connect.Unreached(err)
 	})

@@ -129,7 +129,7 @@ func (c *command) readPublicKeys() (wires [][]byte) {
 
 // prepare plans and shows the policy's repair, or leaves the policy out.
 func (r *policyRepair) prepare(ctx context.Context, signers [][]byte) (err error) {
-	if err := r.cluster.Believe(ctx, r.readHistory); err != nil {
+	if err := r.cluster.WithCompliantMember(ctx, r.readHistory); err != nil {
 		return err
 	}
 	if !mayApprove(signers, r.history.Plan(r.options)) {
@@ -188,7 +188,7 @@ func mayApprove(signers [][]byte, p *history.Plan) bool {
 // checkWithoutJournal fails if a policy that no journal knows awaits a repair. The journal with its lost statements may be on
 // another machine.
 func (r *policyRepair) checkWithoutJournal(ctx context.Context) error {
-	if err := r.cluster.Believe(ctx, r.readProgress); err != nil {
+	if err := r.cluster.WithCompliantMember(ctx, r.readProgress); err != nil {
 		return err
 	}
 	if r.report.Unconfirmed || r.report.AwaitsAllStarted {

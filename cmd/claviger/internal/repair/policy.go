@@ -115,7 +115,7 @@ func (c *command) readClusterState(ctx context.Context, h *history.History) erro
 		c.addLostSecretTasks(h, nil)
 		return nil
 	}
-	if err := c.cluster.Believe(ctx, c.readProgress); err != nil {
+	if err := c.cluster.WithCompliantMember(ctx, c.readProgress); err != nil {
 		return err
 	}
 	if len(c.keys) == 0 {
@@ -153,7 +153,7 @@ func (c *command) findLostSecrets(ctx context.Context, h *history.History) error
 		return err
 	}
 	request := api.SecretListRequest{Constraint: "POLICY:" + h.Policy.ID.String(), Statement: statement, Signature: signature}
-	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return c.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		list, err := v.Client.Secrets(ctx, request)
 		if err != nil {
 			return connect.Unreached(err)
@@ -397,7 +397,7 @@ func (c *command) entriesForNextApprover(signed []journal.Entry) []journal.Entry
 // submitSteps sends the steps in order, up to the first one that needs more signatures. A creation is held back until the step
 // after it is fully signed too, because the first document may allow a build that was revoked later.
 func (c *command) submitSteps(ctx context.Context, steps []history.Step) error {
-	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return c.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		at := journal.At(&c.clusterState, v.Target.Now())
 		var failed error
 		for i, step := range steps {

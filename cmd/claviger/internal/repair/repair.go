@@ -156,7 +156,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 	}
 
 	var h *history.History
-	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err := c.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		c.clusterState = v.FromLeader(ctx)
 		if err := c.selectEntries(); err != nil {
 			return err

@@ -34,7 +34,7 @@ server's DNS name or SPIFFE id. Configure the bundle for individual programs; do
 				TrustDomain string `json:"trust_domain"`
 				PEM         string `json:"pem"`
 			}
-			err := cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			err := cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				bundle, err := v.Client.Bundle(ctx)
 				out.TrustDomain = api.TrustDomain(v.Now.ClusterID)
 				for _, ca := range bundle {

@@ -45,7 +45,7 @@ func List(ctx context.Context, f *admin.Reader, team, nameOrID string) (list api
 	if err != nil {
 		return list, nil, err
 	}
-	err = f.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err = f.Cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		var p *api.Policy
 		p, d, err = currentPolicy(ctx, v, nameOrID)
 		if err != nil {

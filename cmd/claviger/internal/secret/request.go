@@ -236,7 +236,7 @@ func (f *writeFlags) printReport(out *report, err error) error {
 // recordInJournals appends the signed statement, without the ciphertext, to the journals of the signing keys, so that it can
 // be repeated after a recovery.
 func (f *writeFlags) recordInJournals(ctx context.Context, r *request) error {
-	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		paths := journal.PathsToWrite(f.s, f.keys...)
 		entry := journal.At(&v.Now, v.Target.Now())
 		journal.SaveHistory(f.s, paths, entry, &v.Now, r.policy)
@@ -260,7 +260,7 @@ func (r *request) save(file string) error {
 // send submits the request to the cluster. It records a refusal in the journals, or else the index in the Raft log, by
 // which a restore can tell that it has lost this write.
 func (f *writeFlags) send(ctx context.Context, r *request) error {
-	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		stored, err := v.Client.WriteSecret(ctx, r.write)
 		r.entry.Refused = journal.IsRefusal(err)
 		r.entry.Index = stored.Index

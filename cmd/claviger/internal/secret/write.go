@@ -79,7 +79,7 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 		return nil, err
 	}
 	var r *request
-	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = f.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		current, document, err := currentPolicy(ctx, v, cmp.Or(f.id, p.policy))
 		if err != nil {
 			return err
@@ -270,7 +270,7 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 			if proposal != "" && proposal != r.statementHash().String() {
 				return fmt.Errorf("nothing was signed: %s does not match --proposal; read it again, without --key and --proposal", f.out)
 			}
-			err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			err = f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				if err := r.checkAgainstCluster(ctx, v, f.id); err != nil {
 					return err
 				}
