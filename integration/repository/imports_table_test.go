@@ -46,6 +46,16 @@ var groups = []string{
 	"cmd/claviger/internal/guestimage", "cmd/internal/cli",
 }
 
+// servers lists the modules that only the daemons need. They are slow to compile and to link.
+var servers = []string{"github.com/hashicorp/raft", "github.com/tetratelabs/wazero", "github.com/jackc/pgx"}
+
+// clients lists the packages that must not depend on servers, not even through other packages.
+var clients = []string{
+	"cmd/claviger/internal/gate", "cmd/claviger/internal/admin", "cmd/claviger/internal/adminapi",
+	"cmd/claviger/internal/audit", "cmd/claviger/internal/key", "cmd/claviger/internal/policy",
+	"cmd/claviger/internal/repair", "cmd/claviger/internal/secret",
+}
+
 // groupRule returns the rule for a package of subcommands. It may import the libraries, the simulators, the helpers of the command line,
 // and the packages in others.
 func groupRule(others ...string) rule {
@@ -488,23 +498,23 @@ var importTable = map[string]rule{
 	),
 	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/history"),
 	"cmd/claviger/internal/admin": groupRule(
-		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/firmware", "cmd/claviger/internal/history",
 	),
 	"cmd/claviger/internal/policy": groupRule(
-		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 	),
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
 	"cmd/claviger/internal/repair": groupRule(
 		"cmd/claviger/internal/buildmatch",
-		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
+		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
 		"cmd/claviger/internal/history",
 	),
-	"cmd/claviger/internal/backup": groupRule("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
+	"cmd/claviger/internal/backup": groupRule("cmd/internal/manageapi"),
 	"cmd/claviger/internal/console": groupRule(
 		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/history",
-		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),
 	"cmd/claviger/internal/key":      groupRule("cmd/claviger/internal/policy"),
@@ -544,7 +554,7 @@ var importTable = map[string]rule{
 	"deploy":                               {},
 	"deploy/inventory":                     {},
 	"cmd/claviger/internal/dev": groupRule(
-		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
+		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
 		"cmd/internal/simsite",
 	),

@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -100,6 +101,52 @@ func TestImportTable(t *testing.T) {
 		t.Error(violation)
 	}
 	t.Logf("%d packages checked against the import table", len(sources))
+}
+
+// findImportChain returns a chain of imports from a package of the module to one whose path begins with prefix, or nil.
+func findImportChain(sources []repo.Package, from, prefix string) []string {
+	imports := map[string][]string{}
+	for _, src := range sources {
+		imports[path.Join(repo.Module, src.Path)] = src.Imports
+	}
+	var search func(pkg string) []string
+	search = func(pkg string) []string {
+		if strings.HasPrefix(pkg, prefix) {
+			return []string{pkg}
+		}
+		next := imports[pkg]
+		delete(imports, pkg) // one visit is enough
+		for _, imported := range next {
+			if chain := search(imported); chain != nil {
+				return append([]string{pkg}, chain...)
+			}
+		}
+		return nil
+	}
+	return search(path.Join(repo.Module, from))
+}
+
+func TestClientsDependOnNoServer(t *testing.T) {
+	t.Parallel()
+	sources, err := repo.ReadPackages(harness.Checkout())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, server := range servers {
+		if findImportChain(sources, "cmd/claviger", server) == nil {
+			t.Errorf("found no import of %s, although the command claviger has the simulated daemons", server)
+		}
+		for _, client := range clients {
+			if chain := findImportChain(sources, client, server); chain != nil {
+				t.Errorf("%s depends on a server; move what it needs into a lower package:\n%s", client, strings.Join(chain, "\n"))
+			}
+		}
+	}
+	for _, client := range clients {
+		if _, known := importTable[client]; !known {
+			t.Errorf("%s is not in the import table", client)
+		}
+	}
 }
 
 // The production daemons link neither the simulator nor a memory-mapped database, with or without the tag for EGo. The same holds for the
