@@ -334,6 +334,7 @@ func TestLargestRecordsFitAnEntry(t *testing.T) {
 	s := newWorld(t).service
 	s.slot = strings.Repeat("a", api.MaxSlot)
 	var list []*pendingRelease
+	group := newReleaseGroup(s)
 	for size := 0; ; {
 		e := &state.ReleaseGoverned{Policy: [32]byte{byte(len(list)), 1}, Last: [32]byte{1}}
 		e.Use = state.Use{Day: 1 << 21, Counter: most, TEE: record.TEE, Measurement: record.Measurement}
@@ -341,8 +342,8 @@ func TestLargestRecordsFitAnEntry(t *testing.T) {
 		e.Release.CollateralKey = state.CollateralKey{TEE: "tdx", CA: "processor"}
 		r := &pendingRelease{soloEntry: e, release: must[state.Joining](t)(state.Join(e)), usesSharedQuota: true}
 		r.trailRecord = r.release.ShortRecord(api.ID{}, must[[]byte](t)(record.Marshal()))
-		size += s.releaseBatches.Size(r)
-		if size > s.releaseBatches.MaxSize {
+		size += group.Size(r)
+		if size > group.MaxSize {
 			break
 		}
 		list = append(list, r)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/claviger/claviger/internal/batch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -101,7 +102,7 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, caller uint
 	if view.Level < state.LevelBatches {
 		done, err = s.commitReleases(ctx, []*pendingRelease{r})
 	} else {
-		done, err = s.releaseBatches.Call(ctx, r)
+		done, err = s.releaseBatches(ctx, r)
 	}
 	if err != nil {
 		return logPosition{}, err
@@ -178,4 +179,17 @@ func (s *Service) batchEntry(list []*pendingRelease) state.Entry {
 func (s *Service) signHead(r *pendingRelease, head state.Head) (logPosition, error) {
 	signature, err := api.SignCheckpoint(s.secrets.Identity(), r.clusterID, r.epoch, head.Size, head.Root)
 	return logPosition{Head: head, signature: signature}, err
+}
+
+// newReleaseGroup returns the group that combines concurrent releases into one entry.
+func newReleaseGroup(s *Service) *batch.Group[*pendingRelease, logPosition] {
+	return &batch.Group[*pendingRelease, logPosition]{
+		Do:       s.commitReleases,
+		Most:     releasesPerEntry,
+		Size:     (*pendingRelease).sizeInEntry,
+		MaxSize:  releaseBytesPerEntry,
+		Caller:   func(r *pendingRelease) uint64 { return r.caller },
+		Width:    releaseEntriesInFlight,
+		Patience: batchStallTimeout,
+	}
 }

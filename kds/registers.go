@@ -221,7 +221,7 @@ func (s *Service) commitChanges(ctx context.Context, client *bindingClient, step
 	for i := range changes {
 		changes[i].basis = basis
 	}
-	done, err := s.stepBatches.Call(ctx, changes...)
+	done, err := s.stepBatches(ctx, changes...)
 	if err != nil {
 		return nil, err
 	}

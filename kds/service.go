@@ -126,8 +126,8 @@ type Service struct {
 	nodeReport      func() api.NodeReport // may be nil
 	cannotJudge     func() error          // may be nil
 	leaves          func(from uint64) (first uint64, leaves [][32]byte)
-	stepBatches     batch.Group[proposedStep, state.StepResult]
-	releaseBatches  batch.Group[*pendingRelease, logPosition]
+	stepBatches     batch.Func[proposedStep, state.StepResult]
+	releaseBatches  batch.Func[*pendingRelease, logPosition]
 	longListLock    chan struct{} // has capacity 1; see lockForLongList
 
 	firmware    firmwareWatch
@@ -183,21 +183,14 @@ func New(c Config) (*Service, error) {
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)
 	m.audit.service.Store(service)
-	service.stepBatches = batch.Group[proposedStep, state.StepResult]{
+	steps := &batch.Group[proposedStep, state.StepResult]{
 		Do:       service.commitSteps,
 		Most:     state.MaxSteps,
 		Width:    stepEntriesInFlight,
 		Patience: batchStallTimeout,
 	}
-	service.releaseBatches = batch.Group[*pendingRelease, logPosition]{
-		Do:       service.commitReleases,
-		Most:     releasesPerEntry,
-		Size:     (*pendingRelease).sizeInEntry,
-		MaxSize:  releaseBytesPerEntry,
-		Caller:   func(r *pendingRelease) uint64 { return r.caller },
-		Width:    releaseEntriesInFlight,
-		Patience: batchStallTimeout,
-	}
+	service.stepBatches = steps.Call
+	service.releaseBatches = newReleaseGroup(service).Call
 	service.quotas = &quotaEnforcer{
 		store:          store,
 		machine:        service.machine,

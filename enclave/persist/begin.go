@@ -67,7 +67,7 @@ func (m *Map) beginLocked(ctx context.Context, mode refreshMode) (tx *Tx, err er
 	}
 	unlockTable = unlock
 	if force {
-		_, err = m.refreshes.Call(ctx, forWriter)
+		_, err = m.refreshes(ctx, forWriter)
 	} else {
 		err = m.refreshIfNeeded(ctx, forWriter)
 	}

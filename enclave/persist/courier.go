@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/claviger/claviger/internal/batch"
 	"github.com/claviger/claviger/internal/canonical"
 )
 
@@ -86,9 +87,12 @@ func (s *forwardedStep) toHeadStep() headStep {
 // this process should commit locally. Call HandOver before the first commit.
 func (h *Heads) HandOver(getCourier func() Courier) {
 	h.courier = getCourier
-	h.forwards.Do = h.forwardSteps
-	h.forwards.Most = maxForwardedSteps    // steps per batch
-	h.forwards.Width = maxForwardsInFlight // concurrent batches
+	forwards := &batch.Group[forwardedStep, byte]{
+		Do:    h.forwardSteps,
+		Most:  maxForwardedSteps,   // steps per batch
+		Width: maxForwardsInFlight, // concurrent batches
+	}
+	h.forwards = forwards.Call
 }
 
 // canForward reports whether s can be sent to another process now.
@@ -106,7 +110,7 @@ func (h *Heads) canForward(s headStep) bool {
 // the step locally. That is safe because steps are idempotent.
 func (h *Heads) submitStep(ctx context.Context, s headStep) error {
 	if h.canForward(s) {
-		answers, err := h.forwards.Call(ctx, s.toForwarded())
+		answers, err := h.forwards(ctx, s.toForwarded())
 		if err == nil {
 			switch answers[0] { // one step was submitted, so there is one answer
 			case stepCommitted:

@@ -207,7 +207,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 	for {
 		groups := m.queue.pendingGroups()
 		if len(groups) == 0 && m.groupNeedsRefresh() {
-			if _, err := m.refreshes.Call(ctx, forWriter); err != nil {
+			if _, err := m.refreshes(ctx, forWriter); err != nil {
 				return nil, err
 			}
 		}

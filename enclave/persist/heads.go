@@ -26,7 +26,7 @@ type Heads struct {
 	store      *Map
 	prefix     string
 	mayMigrate func() bool
-	steps      batch.Group[headStep, error]
+	steps      batch.Func[headStep, error]
 
 	// Only commitSteps uses these fields, and it never runs concurrently.
 	last          lastCommit
@@ -34,7 +34,7 @@ type Heads struct {
 	otherWriterAt time.Time // when a commit of another writer was last seen
 
 	courier  func() Courier // nil if this process commits all its steps itself; see HandOver
-	forwards batch.Group[forwardedStep, byte]
+	forwards batch.Func[forwardedStep, byte]
 }
 
 const (
@@ -56,9 +56,12 @@ func NewHeads(store *Map, prefix string, mayMigrate func() bool) (*Heads, error)
 		return nil, fmt.Errorf("%w: the heads store needs a Table that implements Joint", ErrOptions)
 	}
 	h := &Heads{store: store, prefix: prefix, mayMigrate: mayMigrate}
-	h.steps.Do = h.commitSteps
-	h.steps.Most = maxStepsPerCommit // steps per batch
-	h.steps.Width = 1                // one batch at a time
+	steps := &batch.Group[headStep, error]{
+		Do:    h.commitSteps,
+		Most:  maxStepsPerCommit, // steps per batch
+		Width: 1,                 // one batch at a time
+	}
+	h.steps = steps.Call
 	return h, nil
 }
 
@@ -186,7 +189,7 @@ func (h *Heads) commitLocally(ctx context.Context, steps ...headStep) ([]error, 
 	for i := range steps {
 		steps[i].requestedAt = time.Now()
 	}
-	return h.steps.Call(ctx, steps...)
+	return h.steps(ctx, steps...)
 }
 
 // commitSteps commits a batch of steps. The first attempt uses this process's cached state, unless it has to wait for the

@@ -26,7 +26,7 @@ type Map struct {
 	shared   atomic.Pointer[tableBackend] // nil while the store is in files; see Map.table
 	keys     *storeKeys
 
-	refreshes batch.Group[bool, struct{}] // see refreshIfNeeded
+	refreshes batch.Func[bool, struct{}] // see refreshIfNeeded
 	commits   atomic.Uint64
 	queue     commitQueue
 
@@ -133,9 +133,12 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 		readers:   map[uint64]int{},
 	}
 	m.writeLock <- struct{}{} // the lock starts out free
-	m.refreshes.Do = m.refreshBatch
-	m.refreshes.Most = maxRefreshBatch // transactions per refresh
-	m.refreshes.Width = maxConcurrentRefreshes
+	refreshes := &batch.Group[bool, struct{}]{
+		Do:    m.refreshBatch,
+		Most:  maxRefreshBatch, // transactions per refresh
+		Width: maxConcurrentRefreshes,
+	}
+	m.refreshes = refreshes.Call
 	if opts.Table != nil {
 		return m, nil
 	}

@@ -53,7 +53,7 @@ func (m *Map) refreshIfNeeded(ctx context.Context, writes bool) error {
 			return nil
 		}
 	}
-	_, err := m.refreshes.Call(ctx, writes)
+	_, err := m.refreshes(ctx, writes)
 	return err
 }
 

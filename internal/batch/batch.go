@@ -39,6 +39,10 @@ type Group[Q, A any] struct {
 	gather     gatherer
 }
 
+// Func is the type of a Group's method Call. Keep a Func in a struct, and not the Group, because Go compiles all methods of a
+// generic type again in every package that can reach the type.
+type Func[Q, A any] func(ctx context.Context, requests ...Q) ([]A, error)
+
 // call is a queued call. Its requests are never split across batches, because the call could then fail in part.
 type call[Q, A any] struct {
 	requests  []Q

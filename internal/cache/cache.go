@@ -20,9 +20,13 @@ type Content [5][]byte
 // that were not used recently. A hit requires exactly the same bytes, because the hash only selects the bucket.
 //
 // A Cache is safe for concurrent use, and reads take no lock. A nil Cache is empty and stores nothing.
-type Cache[V any] struct {
+type Cache[V any] table
+
+// table implements Cache without a type parameter. Go compiles the methods of a generic type again in every package that can
+// reach the type, even through private fields, and most of our packages can reach a Cache.
+type table struct {
 	seed    maphash.Seed
-	buckets [][ways]atomic.Pointer[entry[V]]
+	buckets [][ways]atomic.Pointer[entry]
 	limit   int // maximum size of an entry's content in bytes; larger content is not cached
 	hits    atomic.Uint64
 	misses  atomic.Uint64
@@ -32,16 +36,20 @@ type Cache[V any] struct {
 	evicted uint64
 }
 
-type entry[V any] struct {
+type entry struct {
 	hash  uint64
 	key   Content
-	value V
+	value any
 	used  atomic.Bool // read since the last eviction from its bucket
 }
 
 // New returns a cache with a capacity of at least the given number of entries, or nil if that number is negative. The
 // cache does not store content of more than limit bytes.
 func New[V any](entries, limit int) *Cache[V] {
+	return (*Cache[V])(newTable(entries, limit))
+}
+
+func newTable(entries, limit int) *table {
 	if entries < 0 {
 		return nil
 	}
@@ -49,14 +57,14 @@ func New[V any](entries, limit int) *Cache[V] {
 	for buckets*ways < entries {
 		buckets *= 2
 	}
-	return &Cache[V]{seed: maphash.MakeSeed(), buckets: make([][ways]atomic.Pointer[entry[V]], buckets), limit: limit}
+	return &table{seed: maphash.MakeSeed(), buckets: make([][ways]atomic.Pointer[entry], buckets), limit: limit}
 }
 
 // hash returns the hash that selects a bucket. For a long part, it covers only the length, the beginning and the end,
 // because hashing everything would cost as much as the comparison. Those bytes are distinctive: a quote identifies its
 // enclave at the beginning, and documents end with their signature. Content that was crafted to collide can only evict
 // other content.
-func (c *Cache[V]) hash(key *Content) uint64 {
+func (c *table) hash(key *Content) uint64 {
 	const (
 		maxHashedInFull = 4 << 10
 		prefixSize      = 1 << 10
@@ -85,9 +93,15 @@ func (k *Content) equal(other *Content) bool {
 }
 
 // Get returns the value that is cached for exactly this content.
-func (c *Cache[V]) Get(key Content) (value V, ok bool) {
+func (c *Cache[V]) Get(key Content) (V, bool) {
+	found, ok := (*table)(c).get(key)
+	value, _ := found.(V) // the zero value after a miss
+	return value, ok
+}
+
+func (c *table) get(key Content) (any, bool) {
 	if c == nil {
-		return value, false
+		return nil, false
 	}
 	h := c.hash(&key)
 	bucket := &c.buckets[h%uint64(len(c.buckets))]
@@ -101,11 +115,13 @@ func (c *Cache[V]) Get(key Content) (value V, ok bool) {
 		}
 	}
 	c.misses.Add(1)
-	return value, false
+	return nil, false
 }
 
 // Put stores a value for the content. It copies the content, so the caller may modify its own slices afterwards.
-func (c *Cache[V]) Put(key Content, value V) {
+func (c *Cache[V]) Put(key Content, value V) { (*table)(c).put(key, value) }
+
+func (c *table) put(key Content, value any) {
 	if c == nil {
 		return
 	}
@@ -116,7 +132,7 @@ func (c *Cache[V]) Put(key Content, value V) {
 	if total > c.limit {
 		return
 	}
-	e := &entry[V]{hash: c.hash(&key), value: value}
+	e := &entry{hash: c.hash(&key), value: value}
 	for i, part := range key {
 		e.key[i] = bytes.Clone(part)
 	}
@@ -145,7 +161,7 @@ func (c *Cache[V]) Put(key Content, value V) {
 // chooseVictim returns the index of the entry to evict from a full bucket, and clears the used flags of all entries. It
 // prefers an entry that was not read since the bucket's last eviction. The caller varies startIndex, at which the search
 // begins, so that a new entry is not always the first to be evicted.
-func chooseVictim[V any](bucket *[ways]atomic.Pointer[entry[V]], startIndex uint64) int {
+func chooseVictim(bucket *[ways]atomic.Pointer[entry], startIndex uint64) int {
 	found := -1
 	for n := range uint64(ways) {
 		i := int((startIndex + n) % ways)
@@ -169,7 +185,9 @@ type Stats struct {
 }
 
 // Stats returns the counters. They are read one by one, so they are not an atomic snapshot.
-func (c *Cache[V]) Stats() Stats {
+func (c *Cache[V]) Stats() Stats { return (*table)(c).stats() }
+
+func (c *table) stats() Stats {
 	if c == nil {
 		return Stats{}
 	}

@@ -60,7 +60,7 @@ type stepBatcher struct {
 	constraint policy.Constraint
 	bindingID  [32]byte
 	realm      string
-	steps      batch.Group[api.RegisterStep, registerAnswer]
+	steps      batch.Func[api.RegisterStep, registerAnswer]
 }
 
 // registerAnswer is the result of one step.
@@ -107,9 +107,12 @@ func (c *Client) batcherOf(constraint policy.Constraint) (*stepBatcher, error) {
 		return nil, err
 	}
 	batcher := &stepBatcher{client: c, constraint: constraint, bindingID: id, realm: string(realm)}
-	batcher.steps.Do = batcher.sendSteps
-	batcher.steps.Most = api.MaxRegisterSteps      // steps in one batch
-	batcher.steps.Width = registerRequestsInFlight // concurrent batches
+	steps := &batch.Group[api.RegisterStep, registerAnswer]{
+		Do:    batcher.sendSteps,
+		Most:  api.MaxRegisterSteps,     // steps in one batch
+		Width: registerRequestsInFlight, // concurrent batches
+	}
+	batcher.steps = steps.Call
 	if c.batchers == nil {
 		c.batchers = map[string]*stepBatcher{}
 	}
@@ -180,7 +183,7 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 	if err := req.Check(); err != nil { // an invalid step would fail its whole batch
 		return registerAnswer{}, err
 	}
-	answers, err := r.batcher.steps.Call(ctx, st)
+	answers, err := r.batcher.steps(ctx, st)
 	if err != nil {
 		return registerAnswer{}, err
 	}

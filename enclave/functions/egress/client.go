@@ -35,7 +35,7 @@ type Config struct {
 // Client makes the outbound requests of one machine. All projects share it. It is safe for concurrent use.
 type Client struct {
 	cfg          Config
-	requestSlots *fairqueue.Shares[*Project] // one for each request in flight
+	requestSlots *fairqueue.Shares // one for each request in flight
 }
 
 // New creates a Client. It opens no connection.
@@ -46,7 +46,7 @@ func New(cfg Config) *Client {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
-	return &Client{cfg: cfg, requestSlots: fairqueue.NewShares[*Project](maxClientRequests)}
+	return &Client{cfg: cfg, requestSlots: fairqueue.NewShares(maxClientRequests)}
 }
 
 // bundledRoots returns the default roots. They are parsed when they are first needed.

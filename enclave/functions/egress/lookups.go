@@ -14,11 +14,11 @@ const maxLookups = 8
 // FewLookups returns a Resolver that limits concurrent lookups. It is for programs in EGo, where the C library resolves names.
 // Each lookup there blocks a thread until it is answered, even if its caller has given up, and an enclave has only about thirty
 // threads. The slots are shared fairly, so a project whose name servers do not answer cannot take all of them.
-func FewLookups(r Resolver) Resolver { return fewLookups{r, fairqueue.NewShares[*Project](maxLookups)} }
+func FewLookups(r Resolver) Resolver { return fewLookups{r, fairqueue.NewShares(maxLookups)} }
 
 type fewLookups struct {
 	resolver Resolver
-	slots    *fairqueue.Shares[*Project]
+	slots    *fairqueue.Shares
 }
 
 // LookupNetIP waits for a slot, and then looks the name up. If ctx ends, it returns at once, but the lookup continues and keeps

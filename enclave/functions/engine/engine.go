@@ -109,13 +109,13 @@ type Engine struct {
 	translation  *aot.Engine           // nil if wazero runs the JavaScript engine
 	limits       Limits
 	maxDepth     int
-	callSlot     uint32                        // C function pointer to the host primitive, by which the prelude calls Go
-	rejectSlot   uint32                        // C function pointer to trackRejection
-	sizeSlot     uint32                        // C function pointer to the function that returns the size of a heap block
-	base         *snapshot                     // a context in which the prelude has run; every bundle starts from it
-	identity     [32]byte                      // hash of the module, the mode and the base snapshot; stored images are bound to it
-	permits      chan struct{}                 // semaphore that enforces Config.Concurrency
-	largeSlots   *fairqueue.Shares[*cpuDemand] // slots for large calls, shared fairly among programs
+	callSlot     uint32            // C function pointer to the host primitive, by which the prelude calls Go
+	rejectSlot   uint32            // C function pointer to trackRejection
+	sizeSlot     uint32            // C function pointer to the function that returns the size of a heap block
+	base         *snapshot         // a context in which the prelude has run; every bundle starts from it
+	identity     [32]byte          // hash of the module, the mode and the base snapshot; stored images are bound to it
+	permits      chan struct{}     // semaphore that enforces Config.Concurrency
+	largeSlots   *fairqueue.Shares // slots for large calls, shared fairly among programs
 	sched        *scheduler
 	mappings     mappingCache
 	pool         pool
@@ -154,7 +154,7 @@ func newFromModule(ctx context.Context, cfg Config, rewritten *meter.Result) (*E
 		sched:      newScheduler(),
 		mappings:   mappingCache{maxIdle: cfg.Large},
 		permits:    make(chan struct{}, cfg.Concurrency),
-		largeSlots: fairqueue.NewUrgentShares[*cpuDemand](cfg.Large),
+		largeSlots: fairqueue.NewUrgentShares(cfg.Large),
 	}
 	e.modules = newModuleCache(&e.pool)
 	e.pythons.unpacking = make(chan struct{}, 1)

@@ -18,14 +18,14 @@ import (
 // of idle items, which is charged instead. When the pool evicts the module, the cache removes its entry at once. If the
 // cache waited for the garbage collector, lookups could keep the module alive without anyone being charged.
 type moduleCache struct {
-	compiler *fairqueue.Shares[string] // a single slot for compiling, shared fairly among the owners of bundles
+	compiler *fairqueue.Shares // a single slot for compiling, shared fairly among the owners of bundles
 	pool     *pool
 	mu       sync.Mutex
 	compiled map[[32]byte]weak.Pointer[module] // by the bundle's hash; weak, because a program may be dropped without Close
 }
 
 func newModuleCache(p *pool) *moduleCache {
-	return &moduleCache{compiler: fairqueue.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
+	return &moduleCache{compiler: fairqueue.NewShares(1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
 }
 
 // holdCached returns the cached module with this hash, or nil. The caller is a holder of the module until it calls

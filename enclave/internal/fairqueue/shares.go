@@ -11,31 +11,32 @@ import (
 // number of free slots exceeds the number that it already holds. So a single owner gets at most half of the slots, rounded up,
 // and a newcomer finds a free slot unless many other owners hold some.
 //
-// Shares is safe for concurrent use, and must be created with NewShares or NewUrgentShares.
-type Shares[K comparable] struct {
+// An owner is any comparable value. Shares is safe for concurrent use, and must be created with NewShares or
+// NewUrgentShares.
+type Shares struct {
 	mu           sync.Mutex
-	free         int          // the number of free slots, without the reserved one
-	hasReserved  bool         // one more slot is reserved for WaitUrgently
-	reservedFree bool         // the reserved slot is free
-	held         map[K]int    // the number of slots that each owner holds
-	waiting      []*waiter[K] // in order of arrival, except that an owner that releases a slot moves to the end
+	free         int         // the number of free slots, without the reserved one
+	hasReserved  bool        // one more slot is reserved for WaitUrgently
+	reservedFree bool        // the reserved slot is free
+	held         map[any]int // the number of slots that each owner holds
+	waiting      []*waiter   // in order of arrival, except that an owner that releases a slot moves to the end
 }
 
 // A waiter is one pending request for a slot.
-type waiter[K comparable] struct {
-	owner   K
+type waiter struct {
+	owner   any
 	urgent  bool
 	granted chan struct{} // closed when the waiter has been given a slot
 }
 
 // NewShares returns Shares with the given number of slots, all of them free.
-func NewShares[K comparable](slots int) *Shares[K] {
-	return &Shares[K]{free: slots, held: map[K]int{}}
+func NewShares(slots int) *Shares {
+	return &Shares{free: slots, held: map[any]int{}}
 }
 
 // NewUrgentShares is like NewShares, but reserves one of the slots for WaitUrgently.
-func NewUrgentShares[K comparable](slots int) *Shares[K] {
-	s := NewShares[K](slots - 1)
+func NewUrgentShares(slots int) *Shares {
+	s := NewShares(slots - 1)
 	s.hasReserved = true
 	s.reservedFree = true
 	return s
@@ -43,17 +44,17 @@ func NewUrgentShares[K comparable](slots int) *Shares[K] {
 
 // Wait blocks until the owner gets a slot, or ctx ends. The owner releases the slot with Leave. Of the waiting owners, the one
 // that holds the fewest slots goes first.
-func (s *Shares[K]) Wait(ctx context.Context, owner K) error {
-	return s.wait(ctx, &waiter[K]{owner: owner, granted: make(chan struct{})})
+func (s *Shares) Wait(ctx context.Context, owner any) error {
+	return s.wait(ctx, &waiter{owner: owner, granted: make(chan struct{})})
 }
 
 // WaitUrgently is like Wait, but may also use the reserved slot. It is for an owner that holds another resource, for which the
 // holders of slots may be waiting. If they could occupy all slots, that would be a deadlock.
-func (s *Shares[K]) WaitUrgently(ctx context.Context, owner K) error {
-	return s.wait(ctx, &waiter[K]{owner: owner, urgent: true, granted: make(chan struct{})})
+func (s *Shares) WaitUrgently(ctx context.Context, owner any) error {
+	return s.wait(ctx, &waiter{owner: owner, urgent: true, granted: make(chan struct{})})
 }
 
-func (s *Shares[K]) wait(ctx context.Context, w *waiter[K]) error {
+func (s *Shares) wait(ctx context.Context, w *waiter) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -86,14 +87,14 @@ func (s *Shares[K]) wait(ctx context.Context, w *waiter[K]) error {
 }
 
 // Held returns the number of slots that the owner holds.
-func (s *Shares[K]) Held(owner K) int {
+func (s *Shares) Held(owner any) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.held[owner]
 }
 
 // tryAcquire gives the waiter a slot if its owner may have one, and reports whether it did. The caller holds s.mu.
-func (s *Shares[K]) tryAcquire(w *waiter[K]) bool {
+func (s *Shares) tryAcquire(w *waiter) bool {
 	switch {
 	case s.held[w.owner] < s.free:
 		s.free--
@@ -107,7 +108,7 @@ func (s *Shares[K]) tryAcquire(w *waiter[K]) bool {
 }
 
 // Leave releases one of the owner's slots.
-func (s *Shares[K]) Leave(owner K) {
+func (s *Shares) Leave(owner any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[owner] == 0 {
@@ -131,8 +132,8 @@ func (s *Shares[K]) Leave(owner K) {
 }
 
 // moveToBack moves the owner's waiters behind all others, so that owners with equally many slots alternate. The caller holds s.mu.
-func (s *Shares[K]) moveToBack(owner K) {
-	var own []*waiter[K]
+func (s *Shares) moveToBack(owner any) {
+	var own []*waiter
 	others := s.waiting[:0]
 	for _, w := range s.waiting {
 		if w.owner == owner {
@@ -146,7 +147,7 @@ func (s *Shares[K]) moveToBack(owner K) {
 
 // grantNext gives a slot to the next waiter, and reports whether it could. An urgent waiter is next if the reserved slot is free.
 // Otherwise it is the first waiter among those whose owners hold the fewest slots. The caller holds s.mu.
-func (s *Shares[K]) grantNext() bool {
+func (s *Shares) grantNext() bool {
 	best := -1
 	for i, w := range s.waiting {
 		if w.urgent && s.reservedFree {

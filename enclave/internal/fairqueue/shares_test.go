@@ -13,7 +13,7 @@ import (
 // An owner gets slots only until it holds as many as remain free.
 func TestShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShares[string](8)
+		s := NewShares(8)
 		take := func(owner string) (n int) {
 			for ; ; n++ {
 				ctx, cancel := context.WithCancel(t.Context())
@@ -36,7 +36,7 @@ func TestShares(t *testing.T) {
 			t.Errorf("after all owners left, want 8 free slots and 4 of them for a new owner; %d are free", s.free)
 		}
 		for places, want := range map[int]int{0: 0, 1: 1, 2: 1, 3: 2} {
-			s = NewShares[string](places)
+			s = NewShares(places)
 			if n := take("a"); n != want {
 				t.Errorf("of %d slots one owner gets %d, want %d", places, n, want)
 			}
@@ -47,7 +47,7 @@ func TestShares(t *testing.T) {
 // The owner with the fewest slots is served first, and ties go by arrival. A cancelled wait holds no slot.
 func TestSharesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, order := NewShares[string](4), []string(nil)
+		s, order := NewShares(4), []string(nil)
 		var all sync.WaitGroup
 		var mu sync.Mutex // for order
 		ask := func(owner string) {
@@ -89,7 +89,7 @@ func TestSharesInOrder(t *testing.T) {
 // With a single slot, an owner waits for only one claim of each other owner, however many they have queued.
 func TestOwnersShareOneSlotFairly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, served := NewShares[rune](1), make(chan rune)
+		s, served := NewShares(1), make(chan rune)
 		for _, owner := range "aaaabbbc" {
 			go func() {
 				if err := s.Wait(t.Context(), owner); err != nil {
@@ -113,8 +113,8 @@ func TestOwnersShareOneSlotFairly(t *testing.T) {
 // One slot is reserved for urgent claims, which are also served before others that wait.
 func TestUrgentShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewUrgentShares[string](3)
-		short := func(wait func(context.Context, string) error, owner string) error {
+		s := NewUrgentShares(3)
+		short := func(wait func(context.Context, any) error, owner string) error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			return wait(ctx, owner)

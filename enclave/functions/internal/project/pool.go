@@ -62,9 +62,9 @@ type Pool struct {
 	log       *slog.Logger
 	clock     func() time.Time
 	terms     history.Terms
-	callSlots *fairqueue.Shares[*Project] // one slot for each call that the Runner can run at once
-	loadSlots chan struct{}               // one slot for each program that is being loaded
-	newCode   *semaphore.Weighted         // bounds the total bytes of the modules that are being compiled or loaded
+	callSlots *fairqueue.Shares   // one slot for each call that the Runner can run at once
+	loadSlots chan struct{}       // one slot for each program that is being loaded
+	newCode   *semaphore.Weighted // bounds the total bytes of the modules that are being compiled or loaded
 
 	mu   sync.Mutex // guards the fields below
 	site site.Site
@@ -88,7 +88,7 @@ func NewPool(cfg Config) *Pool {
 		WorthKeeping: 50 * time.Millisecond,
 		log:          cfg.Local.Logger,
 		clock:        cfg.Local.Clock,
-		callSlots:    fairqueue.NewShares[*Project](cfg.Runner.Concurrency()),
+		callSlots:    fairqueue.NewShares(cfg.Runner.Concurrency()),
 		loadSlots:    make(chan struct{}, maxLoads),
 		newCode:      semaphore.NewWeighted(loadBudget),
 		site:         cfg.Local,

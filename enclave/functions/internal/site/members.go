@@ -52,8 +52,8 @@ const (
 type member struct {
 	id          processID
 	address     string
-	questions   batch.Group[question, verdict] // batches the requests to the member
-	recentCalls *[recentCallsWindow]uint64     // see member.noteCallNumber
+	questions   batch.Func[question, verdict] // batches the requests to the member
+	recentCalls *[recentCallsWindow]uint64    // see member.noteCallNumber
 
 	// members.mu guards the fields below.
 	heartbeat        uint64 // the member's last memberRecord.Beat
@@ -153,11 +153,14 @@ func (ms *members) updateList(hosts map[processID]memberRecord, atHeartbeat bool
 
 func (ms *members) newMember(id processID, r memberRecord) *member {
 	m := &member{id: id, address: r.Address, heartbeat: r.Beat, acceptsRelays: r.Owns}
-	m.questions.Most = maxQuestions
-	m.questions.Width = maxConcurrentRequests
-	m.questions.Do = func(ctx context.Context, asks []question) ([]verdict, error) {
-		return ms.peers.askQuestions(ctx, m, asks)
+	questions := &batch.Group[question, verdict]{
+		Do: func(ctx context.Context, asks []question) ([]verdict, error) {
+			return ms.peers.askQuestions(ctx, m, asks)
+		},
+		Most:  maxQuestions,
+		Width: maxConcurrentRequests,
 	}
+	m.questions = questions.Call
 	return m
 }
 
@@ -223,7 +226,7 @@ func (ms *members) isUnreachable(m *member) bool {
 // probe asks a member for a session, and records how it responds. The request also makes this process known to the
 // member.
 func (ms *members) probe(ctx context.Context, m *member) (verdict, reachability) {
-	got, err := m.questions.Call(ctx, question{Do: askSession, By: ms.self})
+	got, err := m.questions(ctx, question{Do: askSession, By: ms.self})
 	// One question was asked, so got[0] is its verdict.
 	switch {
 	case ctx.Err() != nil: // the cancellation says nothing about the member, so nothing is recorded
@@ -270,7 +273,7 @@ func (ms *members) announceSelf() {
 	all := slices.Collect(maps.Values(ms.byID))
 	ms.mu.Unlock()
 	for _, m := range all {
-		ms.runInBackground(func(ctx context.Context) { _, _ = m.questions.Call(ctx, question{Do: askSession, By: ms.self}) })
+		ms.runInBackground(func(ctx context.Context) { _, _ = m.questions(ctx, question{Do: askSession, By: ms.self}) })
 	}
 }
 

@@ -59,7 +59,7 @@ func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire
 		return wire.StaleSession(), true
 	}
 	if err == nil && !s.members.isUnreachable(issuer) {
-		got, err := issuer.questions.Call(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final})
+		got, err := issuer.questions(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final})
 		if err == nil {
 			return got[0].refusal(), true // one question was asked, so there is one answer
 		}
