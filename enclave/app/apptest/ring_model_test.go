@@ -30,6 +30,7 @@ const (
 	checkedDisabled   = "that a disabled version stops unsealing"
 	checkedFlood      = "the requests for altered blobs"
 	checkedState      = "Ready and the log"
+	checkedDelay      = "that a delayed reply hides no change"
 	checkedRepair     = "that nothing is sealed before a repair"
 )
 

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -43,6 +44,8 @@ type hostNetwork struct {
 	mu        sync.Mutex
 	outage    outageKind
 	workloads map[*hostConn]bool
+
+	delayEnded atomic.Pointer[chan struct{}] // nil, or closed when the replies to workloads may pass
 }
 
 // setOutage ends the workloads' connections, unless their packets are to vanish. After that, they end with the outage.
@@ -57,6 +60,13 @@ func (n *hostNetwork) setOutage(kind outageKind) {
 		c.Conn.Close()
 	}
 	clear(n.workloads)
+}
+
+// delayReplies holds back the replies to workloads until release is called. Their requests still arrive.
+func (n *hostNetwork) delayReplies() (release func()) {
+	ended := make(chan struct{})
+	n.delayEnded.Store(&ended)
+	return func() { close(ended) }
 }
 
 // exemptTB gives a Site a context whose connections no outage affects.
@@ -87,6 +97,14 @@ func (n *hostNetwork) DialContext(ctx context.Context, network, addr string) (ne
 type hostConn struct {
 	net.Conn
 	network *hostNetwork
+}
+
+func (c *hostConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if ended := c.network.delayEnded.Load(); ended != nil {
+		<-*ended
+	}
+	return n, err
 }
 
 func (c *hostConn) Write(b []byte) (int, error) {

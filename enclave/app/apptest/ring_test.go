@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -31,9 +32,9 @@ var (
 	ringSeedCount = flag.Uint64("ring.seeds", fixedRingSeeds, "the number of its sequences")
 )
 
-// TestRingKeepsItsPromises checks the four promises of package blobs, on generated sequences of calls, outages, rotations,
-// revocations and restores. The node is real, and the time is fake. Every third sequence runs an app instead of the root package.
-// ring_model_test.go has the expectations.
+// TestRingKeepsItsPromises checks the four promises of package blobs, on generated sequences of calls, outages, delayed replies,
+// rotations, revocations and restores. The node is real, and the time is fake. Every third sequence runs an app instead of the
+// root package. ring_model_test.go has the expectations.
 func TestRingKeepsItsPromises(t *testing.T) {
 	testtier.Long(t)
 	checked := map[string]int{}
@@ -53,7 +54,8 @@ func TestRingKeepsItsPromises(t *testing.T) {
 	for _, check := range slices.Sorted(maps.Keys(checked)) {
 		t.Logf("%d of %d sequences checked %s", checked[check], *ringSeedCount, check)
 	}
-	for _, check := range []string{checkedOutage, checkedRevocation, checkedDisabled, checkedRepair, checkedFlood, checkedState} {
+	required := []string{checkedOutage, checkedRevocation, checkedDisabled, checkedRepair, checkedFlood, checkedState, checkedDelay}
+	for _, check := range required {
 		if checked[check] == 0 && *ringSeedCount >= fixedRingSeeds {
 			t.Errorf("no sequence checked %s", check)
 		}
@@ -132,6 +134,7 @@ func (s *ringSequence) playRandomStep() {
 		{2, s.restoreSnapshot != nil, s.restoreWithLoss},
 		{5, s.unconfirmed, s.confirm},
 		{1, !isCut, s.flood},
+		{3, s.isHealthy(), s.delayReplies},
 	}
 	var choices []func()
 	for _, step := range steps {
@@ -157,6 +160,10 @@ func (s *ringSequence) seal() {
 	s.note("seal")
 	called := time.Now()
 	blob, err := s.program.Seal(ctx, []byte("two chairs"), nil)
+	s.judgeCallOfSeal(called, blob, err)
+}
+
+func (s *ringSequence) judgeCallOfSeal(called time.Time, blob []byte, err error) {
 	if err != nil {
 		s.judgeRefusedSeal(called, err)
 		return
@@ -222,6 +229,36 @@ func (s *ringSequence) rotate() {
 	mustSucceed(s.t, replica.Close())
 	s.blobs = append(s.blobs, blob)
 	s.unseal(blob)
+}
+
+// delayReplies changes the policy while the answer to a call is on its way. That answer must not hide the change from the next call.
+func (s *ringSequence) delayReplies() {
+	s.wait(leaseTime) // so that the call asks the cluster
+	s.note("delay the replies to a call")
+	release := s.network.delayReplies()
+	ctx, cancel := s.callContext()
+	defer cancel()
+	called := time.Now()
+	var blob []byte
+	var err error
+	var call sync.WaitGroup
+	call.Go(func() { blob, err = s.program.Seal(ctx, []byte("two chairs"), nil) })
+	s.wait(100 * time.Millisecond)
+
+	if s.random.IntN(3) == 0 {
+		s.policy.Allow()
+		s.change("revoke", func() { s.allowed = false })
+	} else {
+		s.policy.Rotate()
+		s.change("rotate", func() { s.newest++ })
+	}
+	s.wait([]time.Duration{leaseTime, 3 * time.Second}[s.random.IntN(2)])
+	s.note("release the replies")
+	release()
+	call.Wait()
+	s.judgeCallOfSeal(called, blob, err)
+	s.seal()
+	s.checked[checkedDelay] = true
 }
 
 func (s *ringSequence) disable() {
@@ -366,6 +403,33 @@ func TestOutageBeforeTheFirstCallDoesNotStopUnsealing(t *testing.T) {
 		defer cancel()
 		if _, err := started.Seal(ctx, nil, nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
 			t.Errorf("Seal with a short deadline: got %v, want an error that names the cause", err)
+		}
+	})
+}
+
+// The lease counts from the start of a question, and not from its answer.
+func TestDelayedReplyDoesNotHideARotation(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		time.Sleep(2 * time.Second) // the lease of the first blob ends
+
+		release := network.delayReplies()
+		earlier := make(chan error)
+		go func() {
+			_, err := s.program.Seal(t.Context(), nil, nil)
+			earlier <- err
+		}()
+		time.Sleep(100 * time.Millisecond) // the node answers with version 1
+		s.policy.Rotate()
+		time.Sleep(1200 * time.Millisecond)
+		release()
+		if err := <-earlier; err != nil {
+			t.Fatalf("the call from before the rotation: %v", err)
+		}
+
+		blob := mustGet(s.program.Seal(t.Context(), nil, nil))(t)
+		if got := s.versionOf(blob); got != 2 {
+			t.Errorf("version of a blob from 1.2 s after the rotation = %d, want 2", got)
 		}
 	})
 }

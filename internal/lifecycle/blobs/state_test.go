@@ -1,7 +1,9 @@
 package blobs
 
 import (
+	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"testing"
@@ -14,10 +16,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// These tests cover orders of replies that a host can cause, and that the generated sequences in enclave/app/apptest lack.
+// These tests check single rules without a cluster. The generated sequences in enclave/app/apptest check the whole Ring.
 
 func newOfflineRing() *Ring {
-	r := &Ring{cfg: Config{Keys: workloadkeys.New(nil, "POLICY:5e")}}
+	cfg := Config{Keys: workloadkeys.New(nil, "POLICY:5e"), Log: slog.New(slog.DiscardHandler), Offline: OfflineLimit}
+	r := &Ring{cfg: cfg, lifetime: context.Background()}
 	r.state.Store(&state{})
 	r.fetcher = fetcher{Ring: r, screen: screen{Ring: r, refusals: map[keyID]remembered[error]{}}}
 	return r
@@ -92,6 +95,59 @@ func TestKeyThatArrivesAfterAVerdictIsDiscarded(t *testing.T) {
 	if keys := r.state.Load().keys; len(keys) > 0 {
 		t.Errorf("the ring has the keys %v, want none", slices.Collect(maps.Keys(keys)))
 	}
+}
+
+func TestVerdictDestroysTheKeys(t *testing.T) {
+	r := newOfflineRing()
+	e, err := r.storeKey(r.applyVersions(1, 0), idOfVersion("", 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	after := r.noteAnswer(answer{askedAt: time.Now(), err: api.NewProblem(api.CodePolicyDenied, "the build was revoked")})
+	if len(after.keys) > 0 {
+		t.Errorf("the ring has %d keys, want none", len(after.keys))
+	}
+	if e.key.Derive(new([blobkey.Size]byte), nil, nil) {
+		t.Error("the key is still usable")
+	}
+}
+
+func TestSealingNeedsARecentQuestion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newOfflineRing()
+		s := r.applyVersions(1, 0)
+		time.Sleep(VersionLease - time.Nanosecond)
+		if !r.maySealWithoutAsking(s) {
+			t.Error("the ring must ask within its lease")
+		}
+		time.Sleep(time.Nanosecond)
+		if r.maySealWithoutAsking(s) {
+			t.Error("the ring seals after the end of its lease")
+		}
+
+		delayed := r.noteAnswer(answer{policyView: s.policyView, askedAt: time.Now().Add(-VersionLease)})
+		if r.maySealWithoutAsking(delayed) {
+			t.Error("an answer that took as long as the lease has renewed it")
+		}
+	})
+}
+
+func TestKeysEndAtTheOfflineLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newOfflineRing()
+		if _, err := r.storeKey(r.applyVersions(1, 0), idOfVersion("", 1)); err != nil {
+			t.Fatal(err)
+		}
+		keysAfterFailure := func() int { return len(r.noteAnswer(answer{askedAt: time.Now(), err: ErrNoAnswer}).keys) }
+		time.Sleep(OfflineLimit - time.Second)
+		if got := keysAfterFailure(); got != 1 {
+			t.Errorf("keys just before the limit = %d, want 1", got)
+		}
+		time.Sleep(time.Second)
+		if got := keysAfterFailure(); got != 0 {
+			t.Errorf("keys at the limit = %d, want 0", got)
+		}
+	})
 }
 
 // A version and a root can both exist, and yet not belong together.
