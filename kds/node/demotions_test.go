@@ -102,7 +102,6 @@ func TestOutdatedMemberKeepsItsVoteWhenAnotherStops(t *testing.T) {
 
 // A node policy that nobody satisfies must remove no holder of the roots.
 func TestUnsatisfiedNodePolicyKeepsADemotedMember(t *testing.T) {
-	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
