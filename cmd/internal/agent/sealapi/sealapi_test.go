@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/sha512"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -138,7 +139,6 @@ func TestEveryOperationMatchesOpenAPI(t *testing.T) {
 }
 
 func TestBadRequestsGetStableCodes(t *testing.T) {
-	testtier.Long(t)
 	t.Parallel()
 	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
@@ -172,7 +172,6 @@ func TestBadRequestsGetStableCodes(t *testing.T) {
 	f.want("404 not_found", "POST token/orders", "", forToken...)
 	f.want("405 method", "GET key/orders/db?version=1", "")
 	f.want("409 key_version", "POST key/orders/db?version=2", "")
-	f.want("413 too_large", "POST seal/orders", strings.Repeat("x", sealapi.MaxPlaintext+1), row7...)
 	f.want("413 too_large", "POST key/orders/db?version=1", plaintext)
 	f.want("422 format", "POST unseal/orders", plaintext, row7...)
 	f.want("422 damaged", "POST unseal/orders", blob, "Additional-Data", "-")
@@ -181,8 +180,6 @@ func TestBadRequestsGetStableCodes(t *testing.T) {
 	f.want("422 foreign", "POST unseal/mistyped", blob, row7...)
 
 	f.want(plaintext, "POST unseal/orders", blob, row7...)
-	largest := strings.Repeat("x", sealapi.MaxPlaintext)
-	f.want(largest, "POST unseal/orders", f.call("POST seal/orders", largest, row7...), row7...)
 
 	audit := string(agenttest.Must(os.ReadFile(auditFile))(t))
 	for _, text := range []string{plaintext, "row 7", row7[1], f.token} {
@@ -196,6 +193,31 @@ func TestBadRequestsGetStableCodes(t *testing.T) {
 	}
 	if holders := cluster.Holders("shop"); slices.Contains(holders, "mistyped/seal") || !slices.Contains(holders, "orders/seal") {
 		t.Errorf("the policy's holders are %s, want only the name that has sealed", holders)
+	}
+}
+
+func TestLargestPlaintext(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	f := startAgent(t, agenttest.NewCluster(t).Guest("shop", "1h"))
+	largest := strings.Repeat("x", sealapi.MaxPlaintext)
+	f.want(largest, "POST unseal/orders", f.call("POST seal/orders", largest, row7...), row7...)
+	f.want("413 too_large", "POST seal/orders", largest+"x", row7...)
+}
+
+// Relying parties compute the report data themselves, so this test does too.
+func TestTokenBindsAudienceChallengeAndData(t *testing.T) {
+	t.Parallel()
+	f := startAgent(t, agenttest.NewCluster(t).Guest("shop", "1h"))
+	token := f.call("POST token", "a public key", forToken...)
+	parts := strings.Split(token, ".")
+	if len(parts) != 3 {
+		t.Fatalf("got %q, want a JWT", token)
+	}
+	claims := agenttest.Must(base64.RawURLEncoding.DecodeString(parts[1]))(t)
+	reportData := sha512.Sum512([]byte("claviger/token/v1:shop.example\n0123456789abcdef\na public key"))
+	if want := fmt.Sprintf(`"report_data":"%x"`, reportData); !strings.Contains(string(claims), want) {
+		t.Errorf("the token's claims lack %s:\n%s", want, claims)
 	}
 }
 
