@@ -44,6 +44,13 @@ func TestNothingIsSignedWithoutAClearance(t *testing.T) {
 	if _, err := SignRead(t.Context(), nil, "key", []byte(signStatement(t, creation).Statement)); !errors.Is(err, errNotCleared) {
 		t.Errorf("a creation as a read request: got %v, want a refusal", err)
 	}
+	secret, err := newScenario(t).secret(true).Marshal()
+	if err != nil {
+		t.Fatalf("marshal the deletion of a secret: %v", err)
+	}
+	if _, err := SignRead(t.Context(), &cli.Streams{Err: new(bytes.Buffer)}, "key", secret); !errors.Is(err, errNotCleared) {
+		t.Errorf("a secret as a read request: got %v, want a refusal", err)
+	}
 	if _, err := Sign(t.Context(), nil, "key", Clearance{}); !errors.Is(err, errNotCleared) {
 		t.Errorf("the zero Clearance: got %v, want a refusal", err)
 	}
