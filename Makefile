@@ -2,6 +2,12 @@
 
 .PHONY: build release repeat test test-long test-release race vet demo ci ci-release clean
 
+.DEFAULT_GOAL := build
+
+# The tests share their compiled packages with the scripts in .ci.
+test test-long test-release vet: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+test test-long test-release vet: export GOTOOLCHAIN := $(shell sed -n 's/^toolchain=\([^ ]*\).*/\1/p' deploy/release)
+
 build:
 	go build -o bin/ ./cmd/...
 

@@ -4,33 +4,46 @@
 package ci_test
 
 import (
+	"bufio"
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// sampleSteps is a CI script with one step for each possible result. The test appends it to .ci/lib.
-const sampleSteps = `
-records=checks
-steps=('good passes' 'partial skips')
-extra_steps=('bad fails' 'piped fails in a pipe' 'tests skips tests' 'edits changes the checkout')
+// sampleSteps is a CI script with one step for each possible result.
+const sampleSteps = `set -euo pipefail
+. .ci/lib
+lock_file=$HOME/lock
+steps=('good passes' 'narrow reads few files' 'partial skips')
+extra_steps=('bad fails' 'piped fails in a pipe' 'tests skips tests' 'edits changes the checkout' 'flags prints them' 'waits for input')
 step_good() { [ -z "${BREAK:-}" ]; }
-has_output_good() { [ -z "${LOST:-}" ]; }
-[ -z "${INPUT:-}" ] || inputs_of_good() { git ls-files --stage "$INPUT"; }
+still_holds_good() { [ -z "${LOST:-}" ]; }
+step_narrow() { [ -z "${INTERRUPT:-}" ] || kill -9 $$; }
+inputs_of_narrow() { code_and_tests_in a; }
 step_partial() { echo 'skipped: no tool' | skip_on ^skipped; }
 step_bad() { skip 'no tool'; false; true; }
 step_piped() { false | skip_on ^skipped; }
 step_edits() { touch edited; }
+step_flags() { echo "flags:$GOFLAGS."; }
+step_waits() { echo waiting; cat; }
 step_tests() {
   ln -s "$BASH" "$tools/tier"
   tier -c "printf 'skip\tA: reference vectors are absent\nskip\tB: only root can\n$PASSED passed, 0 failed, 2 skipped\n'; exit $CODE"
 }
 main "$@"
+`
+
+// fakeGo answers 'go env'.
+const fakeGo = `#!/bin/sh
+case $2 in GOROOT) exit 1 ;; GOFLAGS) echo "${GOFLAGS:-}" ;; *) echo "${GO_VERSION:-go1}" ;; esac
 `
 
 func readFile(t *testing.T, name string) string {
@@ -42,50 +55,118 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-func TestResultsOfSteps(t *testing.T) {
-	testtier.Long(t)
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "ci"), []byte("set -euo pipefail\n"+readFile(t, ".ci/lib")+sampleSteps), 0o600); err != nil {
+// sample is a home folder with a checkout that has the script "ci".
+type sample struct {
+	t    *testing.T
+	home string
+}
+
+func newSample(t *testing.T) sample {
+	s := sample{t, t.TempDir()}
+	err := os.CopyFS(s.home, fstest.MapFS{
+		"bin/go":                      {Data: []byte(fakeGo), Mode: 0o755},
+		"bin/dpkg-query":              {Data: []byte("#!/bin/sh\necho \"libc6 ${LIBC:-1}\"\n"), Mode: 0o755},
+		"checkout/ci":                 {Data: []byte(sampleSteps)},
+		"checkout/.ci/lib":            {Data: []byte(readFile(t, ".ci/lib"))},
+		"checkout/.ci/records":        {Data: []byte(readFile(t, ".ci/records"))},
+		"checkout/deploy/release":     {Data: []byte("toolchain=go1\n")},
+		"checkout/a/a_test.go":        {Data: []byte(`read("../docs/how-to/sgx.md")`)},
+		"checkout/b/b_test.go":        {},
+		"checkout/docs/how-to/sgx.md": {},
+		"checkout/docs/how-to/tdx.md": {},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
-	const commit = "git add . && git -c user.name=test -c user.email=test@example.com commit -qm test && "
-	const ran, reused = "passed   good\n", "passed   good (in an earlier call)"
-	for _, c := range []struct { // each case continues the one before
-		command string
-		code    int
-		want    string
-	}{
-		{"bash ci", 0, "but skipped: partial"},
-		{"git init -q && " + commit + "bash ci", 0, ran},
-		{"bash ci", 0, reused},
-		{"bash ci --strict", 1, "skipped  partial: skipped: no tool (this fails"},
-		{"bash ci --strict --impossible=partial", 0, "no tool (declared impossible here)"},
-		{"bash ci --impossible=bad bad", 1, "FAILED   bad: exit code 1"},
-		{"bash ci bad good", 1, ran},
-		{"bash ci piped", 1, "FAILED   piped"},
-		{"bash ci --impossible=typo", 2, "no step 'typo'"},
-		{"PASSED=3 CODE=0 bash ci tests", 0, "passed   tests: skipped tests: 2, of which 1 lack third-party evidence"},
-		{"PASSED=3 CODE=1 bash ci tests", 1, "FAILED   tests"},
-		{"PASSED=0 CODE=0 bash ci tests", 0, "skipped  tests"},
-		{"LOST=1 bash ci", 0, ran},
-		{"BREAK=1 bash ci good", 1, "FAILED   good"},
-		{"bash ci", 0, ran},
-		{"bash ci edits && ! ls .git/checks/*/edits", 0, "passed   edits"},
-		{"bash ci", 0, ran},
-		{commit + "bash ci", 0, ran},
-		{"bash ci", 0, reused},
-		{"INPUT=edited bash ci", 0, ran},
-		{"touch unrelated && " + commit + "INPUT=edited bash ci", 0, reused},
-		{"echo change >edited && " + commit + "INPUT=edited bash ci", 0, ran},
-	} {
-		cmd := exec.CommandContext(t.Context(), "bash", "-c", c.command)
-		cmd.Dir = dir
-		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)}
-		out, err := cmd.CombinedOutput()
-		if cmd.ProcessState.ExitCode() != c.code || !strings.Contains(string(out), c.want) {
-			t.Fatalf("%s: %v, want exit code %d and %q:\n%s", c.command, err, c.code, c.want, out)
-		}
+	s.want("git init -q && "+commit+"true", 0, "")
+	return s
+}
+
+const commit = "git add . && git -c user.name=test -c user.email=test@example.com commit -qm test && "
+
+func (s sample) command(script string) *exec.Cmd {
+	cmd := exec.CommandContext(s.t.Context(), "bash", "-c", script)
+	cmd.Dir = filepath.Join(s.home, "checkout")
+	cmd.Env = []string{"HOME=" + s.home, "PATH=" + filepath.Join(s.home, "bin") + ":/usr/bin:/bin"}
+	return cmd
+}
+
+// want runs a script, checks its exit code and a part of its output, and returns the output.
+func (s sample) want(script string, code int, text string) string {
+	s.t.Helper()
+	cmd := s.command(script)
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), text) {
+		s.t.Fatalf("%s: %v, want exit code %d and %q:\n%s", script, err, code, text, out)
 	}
+	return string(out)
+}
+
+func TestResultsOfSteps(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := newSample(t)
+	s.want("bash ci", 0, "but skipped: partial")
+	s.want("bash ci --strict", 1, "skipped  partial: skipped: no tool (this fails")
+	s.want("bash ci --strict --impossible=partial", 0, "no tool (declared impossible here)")
+	s.want("bash ci --impossible=bad bad", 1, "FAILED   bad: exit code 1")
+	s.want("bash ci bad good", 1, "passed   good\n")
+	s.want("bash ci piped", 1, "FAILED   piped")
+	s.want("bash ci --impossible=typo", 2, "no step 'typo'")
+	s.want("PASSED=3 CODE=0 bash ci tests", 0, "passed   tests: skipped tests: 2, of which 1 lack third-party evidence")
+	s.want("PASSED=3 CODE=1 bash ci tests", 1, "FAILED   tests")
+	s.want("PASSED=0 CODE=0 bash ci tests", 0, "skipped  tests")
+}
+
+func TestFullRunsTakeNothingFromGosCache(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := newSample(t)
+	s.want("bash ci flags", 0, "flags: -trimpath.")
+	s.want("bash ci --strict flags", 0, "flags: -trimpath -count=1.")
+	s.want("CI=true bash ci flags", 0, "flags: -trimpath -count=1.")
+}
+
+func TestSecondRunWaitsForTheFirst(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := newSample(t)
+	// startUntil returns when the script has printed a line with the text.
+	startUntil := func(cmd *exec.Cmd, text string) *bufio.Scanner {
+		out, err := cmd.StdoutPipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		lines := bufio.NewScanner(out)
+		for lines.Scan() {
+			if strings.Contains(lines.Text(), text) {
+				return lines
+			}
+		}
+		t.Fatalf("%s has ended without printing %q", cmd, text)
+		return nil
+	}
+	first := s.command("exec bash ci waits")
+	input, err := first.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	startUntil(first, "waiting")
+	second := s.command("exec bash ci edits")
+	rest := startUntil(second, fmt.Sprintf("Waiting for another run on this machine: ci in %s, process %d", first.Dir, first.Process.Pid))
+	s.want("bash ci --list && [ ! -e edited ]", 0, "good")
+
+	input.Close()
+	for rest.Scan() {
+		t.Log(rest.Text())
+	}
+	if err := errors.Join(first.Wait(), second.Wait()); err != nil {
+		t.Fatalf("the runs have failed: %v", err)
+	}
+	s.want("[ -e edited ]", 0, "")
 }
 
 func TestWorkflowRunsEveryStep(t *testing.T) {

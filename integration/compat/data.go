@@ -39,10 +39,14 @@ func (c *checker) partsOfData() (parts []func(*checker)) {
 		return nil
 	}
 	for i, release := range all {
-		parts = append(parts, func(c *checker) { c.checkRelease(release, i == len(all)-1) })
+		isNewest := i == len(all)-1
+		if *quick && i > 0 && !isNewest {
+			continue
+		}
+		parts = append(parts, func(c *checker) { c.checkRelease(release, isNewest) })
 	}
 	for i, release := range all {
-		if *mixNewest && i < len(all)-1 {
+		if *quick && i < len(all)-1 {
 			continue
 		}
 		parts = append(parts, func(c *checker) { c.checkMixed(release, commits[i]) })

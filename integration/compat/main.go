@@ -42,7 +42,7 @@ type checker struct {
 	failed   int
 }
 
-var mixNewest = flag.Bool("mix-newest", false, "build only the newest release for a mixed cluster; stored data is still checked for all")
+var quick = flag.Bool("quick", false, "open only the oldest and the newest recording, and build only the newest release for a mixed cluster")
 
 func main() {
 	root := flag.String("root", "", "checkout of the project")

@@ -593,6 +593,7 @@ var importTable = map[string]rule{
 	"integration/ego":             {},
 	"integration/images":          {},
 	"integration/size":            {},
+	"integration/typecheck":       {},
 
 	// The fixtures of the integration suites.
 	"integration/internal/benchtest":    {},

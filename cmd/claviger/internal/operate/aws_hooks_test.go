@@ -41,7 +41,7 @@ func TestAWSHooksChangeOnlyTheNamedNode(t *testing.T) {
 	} {
 		words := strings.Fields(c.call)
 		cmd := exec.CommandContext(t.Context(), "../../../../deploy/aws/hooks/"+words[0], words[1:]...)
-		cmd.Env = []string{"PATH=" + bin + ":/usr/bin:/bin", "ANSWER=" + c.answer, "PLANNED=" + c.planned}
+		cmd.Env = []string{"PATH=" + bin + ":" + os.Getenv("PATH"), "ANSWER=" + c.answer, "PLANNED=" + c.planned}
 		out, err := cmd.CombinedOutput()
 		if changes := c.change != ""; (err == nil) != changes || strings.Contains(string(out), "CHANGE") != changes || !strings.Contains(string(out), c.change) || len(out) == 0 {
 			t.Errorf("%s with %q and the plan %q: %v, want the change %q\n%s", c.call, c.answer, c.planned, err, c.change, out)

@@ -7,6 +7,8 @@
 // short skips both other tiers, long skips the release tier, and all skips none. With -v, passing tests print their logs too.
 //
 // A test may be skipped for two reasons only: a later tier runs it, or skips.txt names what it lacks. A run without tests fails.
+//
+// Except in the release tier, go test may reuse the result of a package whose tests start no program. GOFLAGS=-count=1 prevents that.
 package main
 
 import (
@@ -67,7 +69,7 @@ func run(dir string, args []string, out io.Writer) error {
 			return fmt.Errorf("the %s tier has no tests", chosen)
 		}
 		for _, group := range separateFloods(chosen, wanted) {
-			runs = append(runs, append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(group)...))
+			runs = append(runs, append([]string{"-vet=off", "-timeout=40m"}, selection(group)...))
 		}
 	case whole || chosen != short && chosen != long && chosen != all:
 		return errUsage
@@ -86,8 +88,22 @@ func run(dir string, args []string, out io.Writer) error {
 
 // runGoTest runs go test once, and adds its events to the report.
 func runGoTest(dir string, chosen tier, args []string, r *report) error {
+	// go test reuses a result while the files and variables that the test has read are unchanged, but it does not see what a child
+	// process reads. A test that looks for a program reads PATH, so a new folder there makes go test run it again.
+	emptyFolder, err := os.MkdirTemp("", "tier-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(emptyFolder)
+	path := os.Getenv("PATH") + string(os.PathListSeparator) + emptyFolder
+
+	if chosen == release {
+		args = append([]string{"-count=1"}, args...)
+	}
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
-	cmd.Dir, cmd.Stderr, cmd.Env = dir, os.Stderr, append(os.Environ(), testtier.Variable+"="+variable[chosen])
+	cmd.Dir = dir
+	cmd.Stderr = os.Stderr
+	cmd.Env = append(os.Environ(), testtier.Variable+"="+variable[chosen], "PATH="+path)
 	events, err := cmd.StdoutPipe()
 	if err != nil {
 		return err

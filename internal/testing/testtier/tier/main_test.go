@@ -58,6 +58,28 @@ func TestVectors(t *testing.T) { t.Skip("reference vectors are absent") }`)
 	}
 }
 
+func TestOnlyTestsWithoutProgramsAreCached(t *testing.T) {
+	testtier.Long(t)
+	t.Setenv("GOFLAGS", strings.ReplaceAll(os.Getenv("GOFLAGS"), "-count=1", ""))
+	const lookup = "package p\nimport \"os/exec\"\nfunc lookUp() { exec.Command(\"go\") }\n"
+	for body, wantCached := range map[string]bool{"": true, "lookUp()": false} {
+		dir := writeModule(t, "", "func TestLong(t *testing.T) { testtier.Long(t); "+body+" }")
+		if err := os.WriteFile(filepath.Join(dir, "p", "p.go"), []byte(lookup), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var out strings.Builder
+		for range 2 {
+			out.Reset()
+			if err := run(dir, []string{"long"}, &out); err != nil {
+				t.Fatalf("%v\n%s", err, &out)
+			}
+		}
+		if isCached := strings.Contains(out.String(), "(cached)"); isCached != wantCached {
+			t.Errorf("a test with the body %q is cached: %t, want %t", body, isCached, wantCached)
+		}
+	}
+}
+
 func TestFloodsRunAlone(t *testing.T) {
 	if _, err := os.Stat("../../../.." + floodPackage + "/flood_test.go"); err != nil {
 		t.Errorf("floodPackage does not have the flood tests: %v", err)
