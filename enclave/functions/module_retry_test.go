@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // watchedCompiler counts real compilations. If leave is set, it cancels each request that needs a compilation.
@@ -60,6 +61,7 @@ func (r *watchedCompiler) LoadWithin(ctx context.Context, b engine.Bundle) (proj
 var smallModule = string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes())
 
 func TestNewSecretNeedsNoCompilation(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	r, code := newWatchedCompiler(t), smallModule
 	w := newLocalTestHost(t, r.configureHost)
@@ -75,6 +77,7 @@ func TestNewSecretNeedsNoCompilation(t *testing.T) {
 
 // A caller cancels every call that needs a compilation. A retry still succeeds, because the host keeps the compiled module.
 func TestCompiledModuleSurvivesACancelledCall(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	code := smallModule
 	w := newLocalTestHost(t, newWatchedCompiler(t).configureHost)
@@ -99,6 +102,7 @@ func TestCompiledModuleSurvivesACancelledCall(t *testing.T) {
 
 // An owner cancels every deployment that needs a compilation. A retry still succeeds.
 func TestCompiledModuleSurvivesACancelledDeployment(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	for _, place := range []string{"files", "registers", "table"} {
 		t.Run(place, func(t *testing.T) {
@@ -133,6 +137,7 @@ func TestCompiledModuleSurvivesACancelledDeployment(t *testing.T) {
 // Without --sequence, "claviger fn deploy" first tries a stale sequence number and then the next one (see deployNext). The two
 // requests compile the module only once.
 func TestUpdateCompilesOnce(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	r, old := newWatchedCompiler(t), smallModule
 	w := newLocalTestHost(t, r.configureHost)
@@ -154,6 +159,7 @@ func TestUpdateCompilesOnce(t *testing.T) {
 // A call to another project between the two requests of an update does not evict the compiled module, although the old and the new
 // module together take more than half of the budget.
 func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	large := func(name string) string { // 39 MiB in the interpreter
 		bulk := slices.Repeat([]wasmtest.Function{{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 20_000) + "\x1a"}}, 30)

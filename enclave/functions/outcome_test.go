@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // lostReplyRegister is a rollback register that, while on is set, applies a Swap but lets the caller time out.
@@ -330,6 +331,7 @@ func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 // TestOutcomesUnderRandomFaults checks each answer against what has really happened. Machines die, freeze and are cut off in the middle of commits, the
 // database and the cluster fail, clocks jump, and the machines' host withholds and repeats requests. In the end it delivers all of them again.
 func TestOutcomesUnderRandomFaults(t *testing.T) {
+	testtier.Long(t)
 	outcomeCounts, openCommits := map[Outcome]int{}, 0
 	for seed := range uint64(*badDays) {
 		inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // headFailingTable fails the queries for a store's newest version while failing is set.
@@ -31,6 +32,7 @@ func (f *headFailingTable) Head(ctx context.Context, store string, version uint6
 // A host that takes over hourly schedules only sets alarms for them. Each must still run once when it is due, also if the
 // clock is changed or the database fails in between.
 func TestSchedulesRunOnTimeAfterATakeover(t *testing.T) {
+	testtier.Long(t)
 	for name, tc := range map[string]struct {
 		jump    time.Duration // of the host's clock, after the takeover
 		outage  bool          // the projects are resumed again while the database is down

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // The handover runs again at each start, with a key source that has not contacted the cluster yet. That must work after version 1
@@ -143,6 +144,7 @@ func (f *failingTable) Remove(ctx context.Context, store string) error {
 // The handover of projects in a database is interrupted at each write to the database or the disk, and then resumed. Data and keys
 // survive, and the old build cannot open the old database.
 func TestHandoverOfATable(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	for stop, stopped := 1, true; stopped; stop++ {
 		synctest.Test(t, func(t *testing.T) {

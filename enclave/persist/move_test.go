@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // failingCommitTable is a table whose nth commit fails.
@@ -27,6 +28,7 @@ func (r *failingCommitTable) Commit(ctx context.Context, store string, c *persis
 
 // Whichever step of MoveTo fails, the complete store is in either the files or the table. The other copy does not open.
 func TestMoveTo(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	key, err := secret.Random(32)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
@@ -54,6 +55,7 @@ func getReadyz(t *testing.T, n *runningNode) (int, string) {
 
 // When two of three nodes are down, the third reports the lost quorum and names the recovery guide, in its log and in /readyz.
 func TestLostQuorumIsReported(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.supersedeGrace = 200 * time.Millisecond }
@@ -107,6 +109,7 @@ func TestRestartOfAllNodesIsReported(t *testing.T) {
 // The host fills the disks of a quorum. Those nodes must stop serving but keep running, because the root secrets are in their
 // memory.
 func TestFullDisksStopServiceButKeepTheRoots(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	var disks []*atomic.Bool

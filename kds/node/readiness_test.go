@@ -68,6 +68,7 @@ func TestJoinerFaultsAreNotReportedAsALostQuorum(t *testing.T) {
 
 // A boot that joins a cluster without a quorum reports the missing quorum, and does not ask for an operator's action.
 func TestABootWithoutALeaderLacksAQuorum(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.startNodes("a", "b", "c")

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/handover"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/govern"
@@ -212,6 +213,7 @@ func TestRotationStaysOnARootThatApproversChose(t *testing.T) {
 
 // Applies random statements, holds and recoveries, and checks after each that the state can be restored from its snapshot.
 func TestEveryStateOfHoldsRestores(t *testing.T) {
+	testtier.Long(t)
 	carried := map[string]int{}
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 1))

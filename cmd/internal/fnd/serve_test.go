@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 type anyKey struct{}
@@ -31,6 +32,7 @@ func (anyKey) Key(context.Context, string, string) (secret.Key, error) { return 
 // TestServe runs both listeners of a function host without a cluster. It checks the admin endpoints, and that stalled connections do
 // not block other clients in any layer of the API server.
 func TestServe(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Interpreter})
 	if err != nil {

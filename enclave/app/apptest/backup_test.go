@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -23,6 +24,7 @@ import (
 // A backup of a running app includes a map that the app has not opened since its start. Restored on another machine, the app
 // waits until the operators accept the backup, and then has the data from the time of the backup.
 func TestBackupOfAnApp(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	backUpAndRestore(t, app.Config{Name: "diary"}) // without a web host
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -41,6 +42,7 @@ func wantRefusedKeys(t *testing.T, p *Policy, want string) {
 // An app stops using a disabled version, even if it has the key in memory. A restored map under that version stays unchanged,
 // and opens once the version is enabled.
 func TestRunningAppWithADisabledVersion(t *testing.T) {
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
 		key, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "old")
@@ -77,6 +79,7 @@ func TestRunningAppWithADisabledVersion(t *testing.T) {
 // Config.Start needs a disabled key version. The app logs the command that enables it, and waits. It can be stopped cleanly meanwhile, and
 // starts once the version is enabled.
 func TestStartWaitsForADisabledVersion(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)
 	v.writeToMaps("")
@@ -122,6 +125,7 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 // An app that is restored from a copy under a disabled version waits, and then gets the key of that copy. It asks for the key
 // before it opens its map.
 func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		first := keyOf(t, v.App, "db", "aes-256")
 		v.writeToMaps("")
@@ -160,6 +164,7 @@ func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 // An app that has re-encrypted its data does not block the retirement: its mail, maps, keys, blobs and backups never request
 // the disabled version.
 func TestReencryptedAppRequestsNoDisabledVersion(t *testing.T) {
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
 		v.cfg.Topics = map[string]app.Topic{"echo": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return tx.Answer(l, l.Body) }}}

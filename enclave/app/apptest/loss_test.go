@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -84,6 +85,7 @@ func TestOutdatedCopyIsNotReportedAsUnchanged(t *testing.T) {
 
 // The recovery has lost the register of a map, so the map looks like that of another app. Its key version must stay protected.
 func TestMapWithALostRegisterHoldsItsKeyVersion(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)
 	var newest snapshot

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // logWatch reports each line of a log that has a text.
@@ -91,6 +92,7 @@ func TestMapsFollowARotation(t *testing.T) {
 // After a rotation, the app starts on an empty disk, and so finds no map to re-encrypt. It must not release the key version that the map on
 // its real disk still needs.
 func TestAppWithoutItsDiskKeepsTheVersionOfItsMaps(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	site, cfg := apptest.New(t), app.Config{Name: "vault"}
 	m, p := site.Machine("m"), site.Policy(cfg)
@@ -155,6 +157,7 @@ func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 
 // The app migrates to a database while it holds an unacknowledged message. Then a second instance joins.
 func TestAppMovesWhileItServes(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	url := postgrestest.Start(t).URL()
 	site, cfg := apptest.New(t), journal

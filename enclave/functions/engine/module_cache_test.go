@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"weak"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func isCached(e *Engine, code []byte) bool {
@@ -40,6 +42,7 @@ func engineWithBudget(t *testing.T) (*Engine, *Budget) {
 // A compiled module that no open program uses may stay cached only while the budget counts it. In each case it is counted, Trim evicts it,
 // and it is not cached at all if the budget is full.
 func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
+	testtier.Long(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would hide the fault
 	e, budget := engineWithBudget(t)
 	ctx, full, traps := t.Context(), errors.New("full"), exportsF("\x00")
@@ -92,6 +95,7 @@ func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 }
 
 func TestModuleStaysWhileAProgramIsOpen(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	e, budget := engineWithBudget(t)
 	ctx, b := t.Context(), Bundle{Code: exportsF("\x01").Bytes()}
@@ -106,6 +110,7 @@ func TestModuleStaysWhileAProgramIsOpen(t *testing.T) {
 }
 
 func TestUnusedModulesAreCollected(t *testing.T) {
+	testtier.Long(t)
 	e, _ := engineWithBudget(t)
 	var modules []weak.Pointer[module]
 	for i := range 4 {

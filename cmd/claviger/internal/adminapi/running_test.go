@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -45,6 +46,7 @@ func TestApprovingAgainRotatesOnce(t *testing.T) {
 
 // Each node restarts in turn, as in a rolling update. One of them is the leader, and one is the only node in the cluster file.
 func TestServerOutlivesEveryNode(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, 3, func(s *testCluster) {
 		for _, slot := range simcluster.Slots {
 			hash := s.alice.planChange(rotateRequest)

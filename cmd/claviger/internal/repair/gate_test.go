@@ -7,6 +7,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -42,6 +43,7 @@ func TestAdviceToSignAgainWorksOnTheSameDay(t *testing.T) {
 }
 
 func TestAbsentApproverLearnsHowToSettleASkippedStep(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
 		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -119,6 +120,7 @@ func TestKeptRemovalSparesOtherFirmware(t *testing.T) {
 }
 
 func TestLostPolicyWithARetirementReturns(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("new"))
@@ -149,6 +151,7 @@ func TestRepairDoesNotEnableARetiredVersion(t *testing.T) {
 }
 
 func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		var newest string
 		s.loseChanges(true, func() {
@@ -175,6 +178,7 @@ func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
 }
 
 func TestStepNamesTheChangeThatOthersHaveSkipped(t *testing.T) {
+	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "bad", "new")))
 		var skipped string
