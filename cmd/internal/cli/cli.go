@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -42,7 +41,7 @@ type Streams struct {
 	Err  io.Writer
 	JSON bool // set by --json
 
-	noticed *sync.Map // the texts that Notice has printed; set by Run
+	noticed *textSet // the texts that Notice has printed; set by Run
 }
 
 // Getenv returns the value of an environment variable, or "" if it is not set.
@@ -99,7 +98,7 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 // the flags --json and --version. Any error that occurs before a command starts counts as wrong usage.
 func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) int {
 	started := false // set once the command line is parsed and the command is about to run
-	s.noticed = new(sync.Map)
+	s.noticed = &textSet{texts: map[string]bool{}}
 	out := &resultWriter{w: s.Out}
 	s.Out = out
 	s.Err = &lockedWriter{w: s.Err}

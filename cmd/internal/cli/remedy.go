@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/claviger/claviger/internal/remedy"
 )
@@ -45,13 +46,27 @@ func isErrorLine(line string) bool {
 	return !isAdvice && !isCommand
 }
 
+// textSet is safe for concurrent use. It is no sync.Map, whose generic methods would be compiled again in every package that can
+// reach Streams.
+type textSet struct {
+	mu    sync.Mutex
+	texts map[string]bool
+}
+
+// add reports whether the text is new.
+func (s *textSet) add(text string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isNew := !s.texts[text]
+	s.texts[text] = true
+	return isNew
+}
+
 // Notice prints a message that is neither a result nor an error on standard error. Each text is printed only once per
 // command. With --json, it has the form of a log line.
 func (s *Streams) Notice(text string) {
-	if s.noticed != nil {
-		if _, said := s.noticed.LoadOrStore(text, true); said {
-			return
-		}
+	if s.noticed != nil && !s.noticed.add(text) {
+		return
 	}
 	if s.JSON {
 		_ = writeJSON(s.Err, map[string]string{"level": "WARN", "msg": text}) // a failed write does not stop the command
