@@ -3,11 +3,12 @@
 // The built-ins are found by reflection, so a new one is covered without a change here.
 
 // A sample makes one value in its plain and in its special representation.
-const textSample = (head, tail) => ({ plain: () => [head, tail].join(''), special: () => head + tail });
+const textSample = (...parts) => ({ plain: () => parts.join(''), special: () => parts.reduce((left, right) => left + right) });
 const textSamples = {
 	text: textSample('#', 'x'.repeat(520)),
 	digits: textSample('1', '2'.repeat(520)),
-	'a URL with wide characters': textSample('https://a.example/世', 'é'.repeat(520)),
+	'a finite number': textSample('1.', '2'.repeat(520)),
+	'a URL with wide characters, in three parts': textSample('https://a.example/世', 'é'.repeat(520), 'x'.repeat(520)),
 };
 const samples = {
 	...textSamples,
@@ -40,6 +41,7 @@ const receivers = {
 	Array: (v) => ['b', v()],
 	ArrayBuffer: () => new ArrayBuffer(8),
 	BigInt: () => 1n,
+	Blob: (v) => new Blob([v()]),
 	CompressionStream: () => new CompressionStream('gzip'),
 	CustomEvent: (v) => new CustomEvent(v()),
 	DataView: () => new DataView(new ArrayBuffer(8)),
@@ -58,7 +60,8 @@ const receivers = {
 	ReadableStreamDefaultController: () => controllerOf(ReadableStream),
 	ReadableStreamDefaultReader: () => new ReadableStream().getReader(),
 	RegExp: () => /x/g,
-	Request: () => new Request('https://a.example/'),
+	Request: (v) => new Request('https://a.example/', { method: 'POST', body: v() }),
+	Response: (v) => new Response(v()),
 	Set: (v) => new Set([v()]),
 	String: () => 'a,b',
 	Symbol: (v) => Symbol(v()),
@@ -174,8 +177,11 @@ function operationsOf(name) {
 }
 
 function showValue(_, value) {
-	if (typeof value === 'bigint' || typeof value === 'symbol' || value instanceof RegExp || value instanceof Error) return String(value);
+	if (['number', 'bigint', 'symbol'].includes(typeof value)) return `${typeof value} ${String(value)}`; // JSON lacks NaN and Infinity
 	if (typeof value !== 'object' || value === null) return value;
+	if (value instanceof RegExp || value instanceof Error) return String(value);
+	if (value instanceof ArrayBuffer) return new Uint8Array(value).join();
+	if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).join();
 	if (Array.isArray(value)) return value.length < 20 ? { ...value, length: value.length } : value.join(); // with its holes
 	return Symbol.iterator in value ? { items: [...value] } : value;
 }
