@@ -14,6 +14,8 @@ import (
 // Dir returns the absolute path of the vectors' folder. If the folder is missing, it skips the test with instructions.
 func Dir(t testing.TB) string {
 	t.Helper()
+	// go test notices no change outside the module. In CI, it repeats the tests that read PATH; see internal/testing/testtier/tier.
+	_ = os.Getenv("PATH")
 	dir := os.Getenv("CLAVIGER_VECTORS")
 	if dir == "" {
 		dir = filepath.Join(repository(t), "..", "shared", "vectors")

@@ -5,13 +5,13 @@ package ci_test
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/fstest"
 
@@ -24,7 +24,7 @@ const sampleSteps = `set -euo pipefail
 lock_file=$HOME/lock
 steps=('good passes' 'narrow reads few files' 'partial skips')
 extra_steps=('bad fails' 'piped fails in a pipe' 'tests skips tests' 'edits changes the checkout' 'flags prints them' 'waits for input')
-step_good() { [ -z "${BREAK:-}" ]; }
+step_good() { eval "${MEANWHILE:-}"; [ -z "${BREAK:-}" ]; }
 still_holds_good() { [ -z "${LOST:-}" ]; }
 step_narrow() { [ -z "${INTERRUPT:-}" ] || kill -9 $$; }
 inputs_of_narrow() { code_and_tests_in a; }
@@ -43,7 +43,11 @@ main "$@"
 
 // fakeGo answers 'go env'.
 const fakeGo = `#!/bin/sh
-case $2 in GOROOT) exit 1 ;; GOFLAGS) echo "${GOFLAGS:-}" ;; *) echo "${GO_VERSION:-go1}" ;; esac
+case $2 in
+  GOROOT) [ -z "${OFFLINE:-}" ] && echo "$HOME" ;;
+  GOFLAGS) echo "${GOFLAGS:-}" ;;
+  *) echo "${GO_VERSION:-go1}" ;;
+esac
 `
 
 func readFile(t *testing.T, name string) string {
@@ -55,7 +59,7 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// sample is a home folder with a checkout that has the script "ci".
+// sample is a home folder with a checkout that has the script .ci/ci.
 type sample struct {
 	t    *testing.T
 	home string
@@ -66,7 +70,7 @@ func newSample(t *testing.T) sample {
 	err := os.CopyFS(s.home, fstest.MapFS{
 		"bin/go":                      {Data: []byte(fakeGo), Mode: 0o755},
 		"bin/dpkg-query":              {Data: []byte("#!/bin/sh\necho \"libc6 ${LIBC:-1}\"\n"), Mode: 0o755},
-		"checkout/ci":                 {Data: []byte(sampleSteps)},
+		"checkout/.ci/ci":             {Data: []byte(sampleSteps)},
 		"checkout/.ci/lib":            {Data: []byte(readFile(t, ".ci/lib"))},
 		"checkout/.ci/records":        {Data: []byte(readFile(t, ".ci/records"))},
 		"checkout/deploy/release":     {Data: []byte("toolchain=go1\n")},
@@ -106,25 +110,27 @@ func TestResultsOfSteps(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSample(t)
-	s.want("bash ci", 0, "but skipped: partial")
-	s.want("bash ci --strict", 1, "skipped  partial: skipped: no tool (this fails")
-	s.want("bash ci --strict --impossible=partial", 0, "no tool (declared impossible here)")
-	s.want("bash ci --impossible=bad bad", 1, "FAILED   bad: exit code 1")
-	s.want("bash ci bad good", 1, "passed   good\n")
-	s.want("bash ci piped", 1, "FAILED   piped")
-	s.want("bash ci --impossible=typo", 2, "no step 'typo'")
-	s.want("PASSED=3 CODE=0 bash ci tests", 0, "passed   tests: skipped tests: 2, of which 1 lack third-party evidence")
-	s.want("PASSED=3 CODE=1 bash ci tests", 1, "FAILED   tests")
-	s.want("PASSED=0 CODE=0 bash ci tests", 0, "skipped  tests")
+	s.want("bash .ci/ci", 0, "but skipped: partial")
+	s.want("bash .ci/ci --strict", 1, "skipped  partial: skipped: no tool (this fails")
+	s.want("bash .ci/ci --strict --impossible=partial", 0, "no tool (declared impossible here)")
+	s.want("bash .ci/ci --impossible=bad bad", 1, "FAILED   bad: exit code 1")
+	s.want("bash .ci/ci bad good", 1, "passed   good\n")
+	s.want("OFFLINE=1 bash .ci/ci good", 0, "cannot download go1")
+	s.want("OFFLINE=1 bash .ci/ci --strict good", 1, "cannot download go1")
+	s.want("bash .ci/ci piped", 1, "FAILED   piped")
+	s.want("bash .ci/ci --impossible=typo", 2, "no step 'typo'")
+	s.want("PASSED=3 CODE=0 bash .ci/ci tests", 0, "passed   tests: skipped tests: 2, of which 1 lack third-party evidence")
+	s.want("PASSED=3 CODE=1 bash .ci/ci tests", 1, "FAILED   tests")
+	s.want("PASSED=0 CODE=0 bash .ci/ci tests", 0, "skipped  tests")
 }
 
 func TestFullRunsTakeNothingFromGosCache(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSample(t)
-	s.want("bash ci flags", 0, "flags: -trimpath.")
-	s.want("bash ci --strict flags", 0, "flags: -trimpath -count=1.")
-	s.want("CI=true bash ci flags", 0, "flags: -trimpath -count=1.")
+	s.want("bash .ci/ci flags", 0, "flags: -trimpath.")
+	s.want("bash .ci/ci --strict flags", 0, "flags: -trimpath -count=1.")
+	s.want("CI=true bash .ci/ci flags", 0, "flags: -trimpath -count=1.")
 }
 
 func TestSecondRunWaitsForTheFirst(t *testing.T) {
@@ -149,22 +155,28 @@ func TestSecondRunWaitsForTheFirst(t *testing.T) {
 		t.Fatalf("%s has ended without printing %q", cmd, text)
 		return nil
 	}
-	first := s.command("exec bash ci waits")
+	first := s.command("exec bash .ci/ci waits")
 	input, err := first.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	startUntil(first, "waiting")
-	second := s.command("exec bash ci edits")
-	rest := startUntil(second, fmt.Sprintf("Waiting for another run on this machine: ci in %s, process %d", first.Dir, first.Process.Pid))
-	s.want("bash ci --list && [ ! -e edited ]", 0, "good")
+	if err := first.Process.Signal(syscall.SIGTERM); err != nil { // its step goes on
+		t.Fatal(err)
+	}
+	second := s.command("exec bash .ci/ci edits")
+	rest := startUntil(second, fmt.Sprintf("Waiting for another run on this machine: .ci/ci in %s, process %d", first.Dir, first.Process.Pid))
+	s.want("bash .ci/ci --list && [ ! -e edited ]", 0, "good")
 
 	input.Close()
 	for rest.Scan() {
 		t.Log(rest.Text())
 	}
-	if err := errors.Join(first.Wait(), second.Wait()); err != nil {
-		t.Fatalf("the runs have failed: %v", err)
+	if err := first.Wait(); first.ProcessState.ExitCode() != 128+int(syscall.SIGTERM) {
+		t.Errorf("the first run has ended with %v, want the code of its signal", err)
+	}
+	if err := second.Wait(); err != nil {
+		t.Fatalf("the second run: %v", err)
 	}
 	s.want("[ -e edited ]", 0, "")
 }

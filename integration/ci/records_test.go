@@ -21,40 +21,41 @@ func TestChangedInputsRepeatTheirSteps(t *testing.T) {
 	s := newSample(t)
 	const both, none = "good narrow", ""
 	for _, c := range []struct{ name, script, want string }{ // each case continues the one before
-		{"the first run", "bash ci", both},
-		{"no change", "bash ci", none},
-		{"another clone", "git clone -q . ../clone && cd ../clone && bash ci", none},
-		{"--strict", "bash ci --strict --impossible=partial", both},
-		{"CI", "CI=true bash ci", both},
-		{"a named step", "bash ci good", "good"},
-		{"a lost output", "LOST=1 bash ci", "good"},
-		{"a failure after a pass", "BREAK=1 bash ci good >/dev/null; bash ci", "good"},
+		{"the first run", "bash .ci/ci", both},
+		{"no change", "bash .ci/ci", none},
+		{"another clone", "git clone -q . ../clone && cd ../clone && bash .ci/ci", none},
+		{"--strict", "bash .ci/ci --strict --impossible=partial", both},
+		{"CI", "CI=true bash .ci/ci", both},
+		{"a named step", "bash .ci/ci good", "good"},
+		{"a lost output", "LOST=1 bash .ci/ci", "good"},
+		{"a failure after a pass", "BREAK=1 bash .ci/ci good >/dev/null; bash .ci/ci", "good"},
 
-		{"an uncommitted change", "touch new && bash ci", both},
-		{"the same again", "bash ci && rm new", both},
-		{"a page", "echo >>docs/how-to/tdx.md && " + commit + "bash ci", "good"},
-		{"the README", "echo >>README.md && " + commit + "bash ci", "good"},
-		{"a page that the test reads", "echo >>docs/how-to/sgx.md && " + commit + "bash ci", both},
-		{"an embedded page", "echo >>b/README.md && " + commit + "bash ci", both},
-		{"another test", "echo >>b/b_test.go && " + commit + "bash ci", "good"},
-		{"its own test", `echo 'glob("*.md")' >>a/a_test.go && ` + commit + "bash ci", both},
-		{"a page that the test may read", "echo >>docs/how-to/tdx.md && " + commit + "bash ci", both},
-		{"code", "echo >>b/b.go && " + commit + "bash ci", both},
-		{"go.sum", "echo >>go.sum && " + commit + "bash ci", both},
-		{"a script", "echo >>.ci/lib && " + commit + "bash ci", both},
-		{"a file's mode", "chmod +x ci && " + commit + "bash ci", both},
-		{"an interrupted run", "echo >>go.sum && " + commit + "INTERRUPT=1 bash ci >/dev/null; bash ci", "narrow"},
+		{"an uncommitted change", "touch new && bash .ci/ci", both},
+		{"the same again", "bash .ci/ci && rm new", both},
+		{"a page", "echo >>docs/how-to/tdx.md && " + commit + "bash .ci/ci", "good"},
+		{"the README", "echo >>README.md && " + commit + "bash .ci/ci", "good"},
+		{"a page that the test reads", "echo >>docs/how-to/sgx.md && " + commit + "bash .ci/ci", both},
+		{"an embedded page", "echo >>b/README.md && " + commit + "bash .ci/ci", both},
+		{"another test", "echo >>b/b_test.go && " + commit + "bash .ci/ci", "good"},
+		{"its own test", `echo 'glob("*.md")' >>a/a_test.go && ` + commit + "bash .ci/ci", both},
+		{"a page that the test may read", "echo >>docs/how-to/tdx.md && " + commit + "bash .ci/ci", both},
+		{"code", "echo >>b/b.go && " + commit + "bash .ci/ci", both},
+		{"go.sum", "echo >>go.sum && " + commit + "bash .ci/ci", both},
+		{"a script", "echo >>.ci/lib && " + commit + "bash .ci/ci", both},
+		{"a script, during a run", "MEANWHILE='echo >>.ci/ci && " + commit + "true' bash .ci/ci good narrow >/dev/null; bash .ci/ci", both},
+		{"a file's mode", "chmod +x .ci/ci && " + commit + "bash .ci/ci", both},
+		{"an interrupted run", "echo >>go.sum && " + commit + "INTERRUPT=1 bash .ci/ci >/dev/null; bash .ci/ci", "narrow"},
 
-		{"another Go", "GO_VERSION=go2 bash ci", both},
-		{"other flags", "GOFLAGS=-tags=x bash ci", both},
-		{"a setting", "ARCHS=arm64 bash ci", both},
-		{"new evidence", "mkdir -p ../shared/vectors && echo 1 >../shared/vectors/quote && bash ci", both},
-		{"changed evidence", "echo 2 >../shared/vectors/quote && bash ci", both},
-		{"a further program", "touch ../bin/tool && bash ci", none},
-		{"a program that hides another", "ln -s /bin/true ../bin/yes && bash ci", both},
-		{"an updated program", "echo >>../bin/tool && bash ci", both},
-		{"an updated package", "LIBC=2 bash ci", both},
-		{"an old record", "touch -d '8 days ago' ../.cache/claviger-checks/* && LIBC=2 bash ci", both},
+		{"another Go", "GO_VERSION=go2 bash .ci/ci", both},
+		{"other flags", "GOFLAGS=-tags=x bash .ci/ci", both},
+		{"a setting", "ARCHS=arm64 bash .ci/ci", both},
+		{"new evidence", "mkdir -p ../shared/vectors && echo 1 >../shared/vectors/quote && bash .ci/ci", both},
+		{"changed evidence", "echo 2 >../shared/vectors/quote && bash .ci/ci", both},
+		{"a further program", "touch ../bin/tool && bash .ci/ci", none},
+		{"a program that hides another", "ln -s /bin/true ../bin/yes && bash .ci/ci", both},
+		{"an updated program", "echo >>../bin/tool && bash .ci/ci", both},
+		{"an updated package", "LIBC=2 bash .ci/ci", both},
+		{"an old record", "touch -d '8 days ago' ../.cache/claviger-checks/* && LIBC=2 bash .ci/ci", both},
 	} {
 		var ran []string
 		for _, match := range startOfStep.FindAllStringSubmatch(s.want(c.script, 0, "CI passed"), -1) {
@@ -70,10 +71,10 @@ func TestSummaryNamesTheCommitOfARecord(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSample(t)
-	s.want("bash ci edits && ! ls ../.cache/claviger-checks/*edits* && rm edited", 0, "passed   edits")
-	first := strings.TrimSpace(s.want("bash ci >/dev/null && git rev-parse --short HEAD", 0, ""))
-	s.want("echo >>README.md && "+commit+"bash ci", 0, "passed   narrow (recorded at commit "+first+")")
-	s.want("bash ci", 0, "Taken from records: good narrow.")
+	s.want("bash .ci/ci edits && ! ls ../.cache/claviger-checks/*edits* && rm edited", 0, "passed   edits")
+	first := strings.TrimSpace(s.want("bash .ci/ci >/dev/null && git rev-parse --short HEAD", 0, ""))
+	s.want("echo >>README.md && "+commit+"bash .ci/ci", 0, "passed   narrow (recorded at commit "+first+")")
+	s.want("bash .ci/ci", 0, "Taken from records: good narrow.")
 }
 
 // printSteps prints, for each step that has its own inputs, the functions that it reaches, and then its inputs.
