@@ -59,7 +59,6 @@ func TestRestartAndRedeployment(t *testing.T) {
 // The app migrates to another machine while a client writes. Each message is applied once and in order, even if its response
 // was lost.
 func TestClientsOutliveAMove(t *testing.T) {
-	testtier.Long(t)
 	t.Parallel()
 	site := apptest.New(t)
 	here := site.Machine("here")

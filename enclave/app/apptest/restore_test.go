@@ -232,7 +232,6 @@ func (v *vault) wantVersion(name string, want uint64, when string) {
 // A key name gets the version that it had in the accepted copy. All copies are from after the rotation, so the maps' own key
 // version does not tell them apart. The map "idle" is the same before and after MoveKey.
 func TestNamesFollowTheAcceptedCopy(t *testing.T) {
-	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
 		first, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "text")
