@@ -13,6 +13,8 @@ import (
 // Folder returns the folder into which the build writes. It skips the test if the interpreter is not there.
 func Folder(t testing.TB) string {
 	t.Helper()
+	// go test notices no change outside the module. In CI, it repeats the tests that read PATH; see internal/testing/testtier/tier.
+	_ = os.Getenv("PATH")
 	cache, _ := os.UserCacheDir()
 	dir := filepath.Join(cache, "claviger")
 	if _, err := os.Stat(filepath.Join(dir, python.File)); errors.Is(err, os.ErrNotExist) {
