@@ -17,8 +17,8 @@ type tree struct {
 
 var emptyTree = iradix.New[any]()
 
-// committed returns the tree without the changes of an open batch.
-func (t *tree) committed() *iradix.Tree[any] {
+// committed returns the tree without the changes of an open batch. As a method, it would expose its generic type to other packages.
+func committed(t *tree) *iradix.Tree[any] {
 	if w, ok := t.stored.(*iradix.Tree[any]); ok {
 		return w
 	}
@@ -27,16 +27,16 @@ func (t *tree) committed() *iradix.Tree[any] {
 
 // beginBatch makes the changes until endBatch cheaper, because they share the nodes that must be copied. No other code may use or
 // copy the tree during a batch.
-func (t *tree) beginBatch() { t.batch = t.committed().Txn() }
+func (t *tree) beginBatch() { t.batch = committed(t).Txn() }
 
 func (t *tree) endBatch() {
 	t.stored = t.batch.(*iradix.Txn[any]).CommitOnly()
 	t.batch = nil
 }
 
-func (t *tree) len() int { return t.committed().Len() }
+func (t *tree) len() int { return committed(t).Len() }
 
-func (t *tree) get(key []byte) (value any, ok bool) { return t.committed().Get(key) }
+func (t *tree) get(key []byte) (value any, ok bool) { return committed(t).Get(key) }
 
 // put adds a value, or replaces the value with the same key.
 func (t *tree) put(key []byte, value any) (replaced bool) {
@@ -44,16 +44,16 @@ func (t *tree) put(key []byte, value any) (replaced bool) {
 		_, replaced = txn.Insert(key, value)
 		return replaced
 	}
-	t.stored, _, replaced = t.committed().Insert(key, value)
+	t.stored, _, replaced = committed(t).Insert(key, value)
 	return replaced
 }
 
 // remove deletes a key. It must not be called during a batch.
-func (t *tree) remove(key []byte) { t.stored, _, _ = t.committed().Delete(key) }
+func (t *tree) remove(key []byte) { t.stored, _, _ = committed(t).Delete(key) }
 
 // findAtOrBelow returns the element with the highest key that is not above key.
 func (t *tree) findAtOrBelow(key []byte) (at []byte, value any, ok bool) {
-	root := t.committed().Root()
+	root := committed(t).Root()
 	if txn, ok := t.batch.(*iradix.Txn[any]); ok {
 		root = txn.Root()
 	}
@@ -65,7 +65,7 @@ func (t *tree) findAtOrBelow(key []byte) (at []byte, value any, ok bool) {
 // iterateFrom returns the elements in the order of their keys, starting at key or at the next higher key.
 func (t *tree) iterateFrom(key []byte) iter.Seq2[[]byte, any] {
 	return func(yield func([]byte, any) bool) {
-		it := t.committed().Root().Iterator()
+		it := committed(t).Root().Iterator()
 		it.SeekLowerBound(key)
 		for k, v, ok := it.Next(); ok; k, v, ok = it.Next() {
 			if !yield(k, v) {

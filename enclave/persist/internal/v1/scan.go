@@ -18,11 +18,17 @@ type entry struct {
 	value []byte
 }
 
-type tree = btree.BTreeG[entry]
+// tree hides a generic type, whose methods Go would compile again in every package that can reach a store.
+type tree interface {
+	Ascend(btree.ItemIteratorG[entry])
+	Delete(entry) (entry, bool)
+	Len() int
+	ReplaceOrInsert(entry) (entry, bool)
+}
 
 const treeDegree = 32
 
-func newTree() *tree {
+func newTree() tree {
 	return btree.NewG(treeDegree, func(a, b entry) bool { return a.key < b.key })
 }
 
@@ -30,7 +36,7 @@ func newTree() *tree {
 type fileState struct {
 	seal       *sealer
 	generation uint64
-	tree       *tree
+	tree       tree
 	seq        uint64
 	hash, prev [32]byte
 	end        int64 // where the next record goes
