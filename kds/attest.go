@@ -97,7 +97,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 	if reportDataErr != nil {
 		verdict, err = refusalAsVerdict(verdict, reportDataErr)
 	} else if !c.IsZero() {
-		verdict, policyResult, err = s.applyConstraint(verdict, v, claims, c)
+		verdict, policyResult, err = s.applyConstraint(verdict, v, c)
 	}
 	if err != nil {
 		return api.Verdict{}, err
@@ -115,29 +115,26 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 
 // applyConstraint checks genuine evidence against a constraint or policy. It returns the verdict, which includes any
 // denial. It also returns the outcome of the check in the form that package ear needs for the attestation result.
-func (s *Service) applyConstraint(
-	verdict api.Verdict, v *attest.Verified, claims attest.Claims, c policy.Constraint,
-) (api.Verdict, ear.Policy, error) {
+func (s *Service) applyConstraint(verdict api.Verdict, v *attest.Verified, c policy.Constraint) (api.Verdict, ear.Policy, error) {
 	condition, err := s.lookUpCondition(c)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
 	}
+	if condition.policy != nil { // a relying party cannot know that a revocation may have been lost
+		if err := s.checkConfirmed(condition.policy); err != nil {
+			return api.Verdict{}, ear.Policy{}, err
+		}
+	}
 	denial := condition.checkEvidence(v, verdict.Time)
-	result, err := earPolicyOf(c, claims, denial)
+	result, err := earPolicyOf(c, denial)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
 	}
-
+	result.Executables = condition.rateExecutables(v, verdict.Time, result.Failures)
 	if denial != nil {
 		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denial))
-		return verdict, result, err
 	}
-	// If the policy checks only the firmware, the result calls the executables unrecognized, because the firmware may have booted
-	// anything.
-	if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
-		result.Executables = ear.Unrecognized
-	}
-	return verdict, result, nil
+	return verdict, result, err
 }
 
 // refusalAsVerdict puts a refusal of evidence, or a denial by a policy, into the verdict. It returns all other errors unchanged.

@@ -2,6 +2,7 @@ package kds
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -23,14 +24,29 @@ type condition struct {
 	constraint       policy.Constraint
 	policy           *state.Policy // nil for a constraint
 	rules            *govern.Rules // of the policy
+	closed           bool          // see api.CloseAfterLoss
 }
 
 const maxCachedRules = 4096
 
 var errGrace = api.NewProblem(api.CodeBadRequest, "GRACE is valid only in a node policy, because it applies to all keys of the cluster; use EXPIRE")
 
-// lookUpCondition returns the condition for a request's constraint. If that is POLICY:<id>, it is the policy in force.
+// lookUpCondition returns the condition that decides about a request. If its constraint is POLICY:<id>, that is the policy in force.
+// A closed policy decides nothing, not even a denial: the lost entries may have allowed the sender, which would then give up.
 func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
+	found, err := s.inspectCondition(c)
+	if err != nil {
+		return condition{}, err
+	}
+	if err := found.checkOpen(); err != nil {
+		return condition{}, err
+	}
+	return found, nil
+}
+
+// inspectCondition is like lookUpCondition, but also returns a closed policy. It is for requests that only describe a policy, which
+// a repair needs.
+func (s *Service) inspectCondition(c policy.Constraint) (condition, error) {
 	if c.Grace() > 0 {
 		return condition{}, errGrace
 	}
@@ -43,7 +59,18 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 		return condition{}, state.ErrPolicy
 	}
 	rules, err := s.rulesOf(p)
-	return condition{binding: derive.Policy(id), counter: p.Counter, retired: p.Retired, policy: p, rules: rules}, err
+	found := condition{binding: derive.Policy(id), counter: p.Counter, retired: p.Retired, policy: p, rules: rules}
+	found.closed = s.machine.IsClosed(p)
+	return found, err
+}
+
+// checkOpen refuses a closed policy. Clients wait for the end of this refusal, as they do in an outage.
+func (c *condition) checkOpen() error {
+	if !c.closed {
+		return nil
+	}
+	return api.NewProblem(api.CodeClosed, fmt.Sprintf("a recovery has lost entries, perhaps a revocation, so the policy is closed "+
+		"until its approvers have run 'claviger repair %s' with their --key and --cluster", c.policy.Name))
 }
 
 // rulesOf returns the rules of a policy's document in force. They include the minimum security versions that apply to the

@@ -3,6 +3,7 @@ package kds
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/internal/buildinfo"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -83,17 +85,14 @@ func tokenExpiry(now time.Time, claims attest.Claims) time.Time {
 	return expires
 }
 
-// earPolicyOf converts the outcome of checking a constraint into the form that package ear needs. checkErr is the error from that
-// check, or nil. The failed clauses decide how the attestation result rates the executables.
-func earPolicyOf(c policy.Constraint, claims attest.Claims, checkErr error) (ear.Policy, error) {
+// earPolicyOf converts the outcome of checking a constraint into the form that package ear needs, apart from the rating of the
+// executables. checkErr is the error from that check, or nil.
+func earPolicyOf(c policy.Constraint, checkErr error) (ear.Policy, error) {
 	id, err := api.PolicyURN(c.String())
 	if err != nil {
 		return ear.Policy{}, err
 	}
-	p := ear.Policy{ID: id, Accepted: checkErr == nil, Executables: ear.ApprovedAtBoot}
-	if claims.SGX == nil && slices.Contains(strings.Fields(c.String()), "FIRMWARE_ONLY_UNSAFE") {
-		p.Executables = ear.Unrecognized // the firmware may have booted anything
-	}
+	p := ear.Policy{ID: id, Accepted: checkErr == nil}
 	if checkErr == nil {
 		return p, nil
 	}
@@ -103,23 +102,60 @@ func earPolicyOf(c policy.Constraint, claims attest.Claims, checkErr error) (ear
 	}
 	for _, f := range d.Failures {
 		p.Failures = append(p.Failures, ear.Failure(f))
-		switch {
-		case f.Clause == "REVOKE", f.Clause == "GUESTSVN": // the code is revoked or outdated
-			p.Executables = ear.Contraindicating
-		case slices.Contains(codeClauses, f.Clause), strings.HasPrefix(f.Clause, "PCR"), strings.HasPrefix(f.Clause, "NITRO"):
-			if p.Executables != ear.Contraindicating { // keep the worse rating
-				p.Executables = ear.Unrecognized
-			}
-		}
 	}
 	return p, nil
 }
 
-// codeClauses are the clauses of package policy that identify code. The PCR and NITRO clauses also identify code, but are matched
-// by their prefix.
-var codeClauses = []string{
-	"C", "S", "TD", "SNP", "SNPKEY", "PROD", "RTMR0", "RTMR1", "RTMR2", "RTMR3", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "HOSTDATA", "VMPL",
+// rateExecutables approves code only if the constraint, or one entry of the policy, lists all of it. Firmware alone does not
+// count, because it may have booted anything.
+func (c *condition) rateExecutables(v *attest.Verified, now time.Time, failures []ear.Failure) ear.Value {
+	if c.policy == nil {
+		firmwareOnly := v.Claims().SGX == nil && slices.Contains(strings.Fields(c.constraint.String()), "FIRMWARE_ONLY_UNSAFE")
+		return rateEntry(failures, firmwareOnly)
+	}
+	if len(failures) == 0 {
+		return rateEntry(nil, !c.rules.Knows(v, now))
+	}
+	rating := ear.Unrecognized
+	for i, entry := range c.rules.Allow {
+		ofOtherEntry := func(f ear.Failure) bool { return refusal.EntryOf(api.Failure(f)) != fmt.Sprint("allow ", i+1) }
+		firmwareOnly := (entry.TDX != nil && entry.TDX.FirmwareOnly) || (entry.SNP != nil && entry.SNP.FirmwareOnly)
+		switch rateEntry(slices.DeleteFunc(slices.Clone(failures), ofOtherEntry), firmwareOnly) {
+		case ear.ApprovedAtBoot:
+			return ear.ApprovedAtBoot
+		case ear.Contraindicating:
+			rating = ear.Contraindicating
+		}
+	}
+	return rating
 }
+
+// rateEntry rates code by the clauses of one entry that have failed. A clause that it does not know counts against the code.
+func rateEntry(failures []ear.Failure, firmwareOnly bool) ear.Value {
+	rating := ear.ApprovedAtBoot
+	if firmwareOnly {
+		rating = ear.Unrecognized
+	}
+	for _, f := range failures {
+		switch {
+		case slices.Contains(revocationClauses, f.Clause):
+			rating = ear.Contraindicating
+		case !slices.Contains(machineClauses, f.Clause) && !strings.HasPrefix(f.Clause, "SEC:"):
+			return ear.Unrecognized
+		}
+	}
+	return rating
+}
+
+var (
+	// revocationClauses refuse an outdated version of listed code.
+	revocationClauses = []string{"REVOKE", "GUESTSVN", "min_svn"}
+	// machineClauses say nothing about the code, and neither do the clauses that begin with SEC.
+	machineClauses = []string{
+		"EXPIRE", "ADVISORY", "EVALUATION", "tcb.accept", "AMDCPU", "AMDTCB", "STATELESS_TPM", "BOUND_REPORT",
+		"DEBUG", "MIGRATE_MA", "MIGRATABLE", "SEPT_VE_DISABLE", "TDATTRIBUTES",
+	}
+)
 
 // ErrReport means that the input begins like an Open Enclave report but is malformed.
 var ErrReport = oereport.ErrMalformed

@@ -314,7 +314,7 @@ func (s *Service) readBindingState(ctx context.Context, checkErr error, text str
 	if err != nil {
 		return nil, err
 	}
-	condition, err := s.lookUpCondition(constraint)
+	condition, err := s.inspectCondition(constraint)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ type metrics struct {
 	steps    prometheus.Histogram
 	firmware *firmwareMetrics
 	audit    *auditMetrics
+	repair   *repairMetrics
 
 	stepsOverQuota prometheus.Counter
 }
@@ -53,7 +54,11 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &metrics{requests: requests, steps: steps, firmware: firmware, audit: audit, stepsOverQuota: stepsOverQuota}, nil
+	repair, err := registerOrReuse(r, &repairMetrics{})
+	if err != nil {
+		return nil, err
+	}
+	return &metrics{requests: requests, steps: steps, firmware: firmware, audit: audit, repair: repair, stepsOverQuota: stepsOverQuota}, nil
 }
 
 // registerOrReuse registers a collector, or returns the collector that is already registered. That case occurs because a node makes

@@ -165,12 +165,16 @@ const (
 	revisionHolds     = 11 // retiring key versions with --gone or --lose-data-unsafe
 	revisionSecrets   = 12 // a document with writers or certificates
 	revisionDisabling = 13 // the statements about keys that state.LevelDisabling has introduced
+	revisionClosing   = 20 // the statement that reopens a policy
 )
 
 // trimForClient leaves out the statements that an older client cannot read. p.Steps lists the statements that were carried
 // out, and inForce is the number of the step that holds the document in force. A client accepts gaps in the steps, but it
 // needs the step inForce and the last step. If the client cannot read those two, trimForClient fails.
 func trimForClient(p api.Policy, inForce, clientRevision uint64) (api.Policy, error) {
+	if clientRevision < revisionClosing { // such a statement is never among the steps
+		p.Open = slices.DeleteFunc(p.Open, reopens)
+	}
 	if clientRevision >= revisionDisabling {
 		return p, nil
 	}
@@ -193,6 +197,11 @@ func trimForClient(p api.Policy, inForce, clientRevision uint64) (api.Policy, er
 	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return whyUnreadable(s.Statement, clientRevision) != "" })
 	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return whyUnreadable(o.Statement, clientRevision) != "" })
 	return p, nil
+}
+
+func reopens(o api.PolicyProposal) bool {
+	st, err := govern.Parse([]byte(o.Statement))
+	return err == nil && st.Kind == govern.Reopen
 }
 
 // needsLevelDisabling reports whether a statement is one of those about keys that state.LevelDisabling has introduced.

@@ -346,7 +346,7 @@ func (s *Service) countRegisters(ctx context.Context, req *api.RegisterCountRequ
 	if view.Level < state.LevelRegisters {
 		return api.RegisterCount{}, errNoRegisters
 	}
-	condition, err := s.lookUpCondition(constraint)
+	condition, err := s.inspectCondition(constraint)
 	if err != nil {
 		return api.RegisterCount{}, err
 	}
@@ -376,5 +376,8 @@ func (s *Service) countRegisters(ctx context.Context, req *api.RegisterCountRequ
 		Confirmed:   register.Confirmed,
 		Version:     register.Version,
 		Holds:       register.Confirmed && !req.State.IsZero() && req.State == register.Digest,
+
+		ConfirmedEpoch: s.machine.ConfirmedEpoch(id, governed),
+		Closed:         condition.closed,
 	}, nil
 }

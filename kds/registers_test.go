@@ -217,6 +217,15 @@ func TestLostRegistersNeedOperatorsOrApprovers(t *testing.T) {
 // recoverWithLoss starts the next epoch from the current state, with a statement that accepts lost entries.
 func (w *world) recoverWithLoss() {
 	w.t.Helper()
+	w.recoverAndClose()
+	if w.machine.View().CloseAfterLoss {
+		w.mustOperate(&api.CloseAfterLoss{Enabled: false})
+	}
+}
+
+// recoverAndClose is like recoverWithLoss, but keeps the setting that closes the policies.
+func (w *world) recoverAndClose() {
+	w.t.Helper()
 	var snapshot bytes.Buffer
 	must[int64](w.t)(must[io.WriterTo](w.t)(w.machine.Snapshot()).WriteTo(&snapshot))
 	v := w.machine.View()

@@ -54,7 +54,8 @@ func (s *Service) shouldDecideAgain(ctx context.Context, applied uint64, err err
 		return true, err
 	}
 	switch problemOf(err).Code {
-	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed, api.CodeDisabled:
+	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed, api.CodeDisabled,
+		api.CodeClosed:
 		// These refusals depend on the state.
 	default:
 		return false, err

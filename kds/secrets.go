@@ -107,8 +107,8 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 	return api.SecretReply{Secret: describeSecret(stored), Ciphertext: stored.Ciphertext, Key: key.Reveal(), Receipt: *g.receipt}, nil
 }
 
-// checkConfirmed refuses the secrets and certificates of a policy that a recovery may have rolled back. That is necessary because
-// the host can choose which entries a recovery loses.
+// checkConfirmed refuses the secrets, certificates and tokens of a policy that a recovery may have rolled back. That is necessary
+// because the host can choose which entries a recovery loses.
 func (s *Service) checkConfirmed(p *state.Policy) error {
 	const noName = "" // the confirmation applies to the whole policy
 	if _, confirmed := s.machine.Secret(p.ID, noName); confirmed {
@@ -140,6 +140,7 @@ func describeSecret(s *state.Secret) api.SecretInfo {
 		Size:    max(0, len(s.Ciphertext)-api.SecretOverhead),
 		Time:    time.Unix(s.Time, 0).UTC(),
 		Deleted: s.Deleted(),
+		Epoch:   s.Epoch,
 	}
 	for _, w := range s.Writers {
 		info.Writers = append(info.Writers, "SHA256:"+base64.RawStdEncoding.EncodeToString(w[:]))
@@ -275,6 +276,9 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 // authorizeByEvidence checks evidence as a release does. So it accepts evidence that is bound only to a TLS key, if the policy
 // allows that.
 func (s *Service) authorizeByEvidence(ctx context.Context, ev api.Evidence, c *condition) error {
+	if err := c.checkOpen(); err != nil {
+		return err
+	}
 	a, err := s.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
 	if err != nil {
 		return err

@@ -183,6 +183,7 @@ func New(c Config) (*Service, error) {
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)
 	m.audit.service.Store(service)
+	m.repair.service.Store(service)
 	steps := &batch.Group[proposedStep, state.StepResult]{
 		Do:       service.commitSteps,
 		Most:     state.MaxSteps,
@@ -346,9 +347,12 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 		NextNodePolicy:  view.NextNodePolicy,
 		AWS:             view.AWS,
 		LeaveOnStop:     view.LeaveOnStop,
+		CloseAfterLoss:  view.CloseAfterLoss,
+		Losses:          s.machine.Losses(),
 		NextEvaluations: s.judge.Outlook(),
 		Firmware:        s.firmwareReport(view),
 	}
+	c.UnconfirmedPolicies, c.ClosedPolicies = s.machine.OpenRepairs()
 	if s.nodeReport != nil {
 		c.Node = s.nodeReport()
 	}

@@ -36,6 +36,22 @@ groups:
           summary: Only {{ $labels.instance }} votes, so new writes are on one disk
           description: The other nodes have given up their votes at a clean stop, or have not joined after a restore. Do not stop this node. Start the others, and check with 'claviger cluster status' that they join. If that takes long, run 'claviger cluster snapshot'.
 
+      - alert: ClavigerPoliciesClosed
+        expr: max by (job) (claviger_kds_closed_policies) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} policies release nothing, because a restore has lost entries'
+          description: Their workloads wait. Ask the approvers of each team to run 'claviger repair --all', whose first round reopens the policies. 'claviger policy list TEAM' names them.
+
+      - alert: ClavigerPoliciesUnconfirmed
+        expr: max by (job) (claviger_kds_unconfirmed_policies) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} policies have not been confirmed since a restore lost entries'
+          description: They release no secrets, certificates or tokens, and their programs cannot seal. Ask the approvers of each team to finish 'claviger repair --all' with --confirm.
+
       - alert: ClavigerDown
         expr: up{job=~"claviger.*"} == 0
         for: 2m

@@ -68,6 +68,21 @@ tests:
           - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="b"}', value: 1}
           - {labels: '{alertname="ClavigerMemberSilent", instance="a:7301", slot="c"}', value: 1}
 
+  - name: a restore has lost entries, and one policy is reopened but never confirmed
+    interval: 1m
+    input_series:
+      - {series: 'claviger_kds_closed_policies{job="claviger", instance="a:7301"}', values: 0x5 2x10 0x100}
+      - {series: 'claviger_kds_unconfirmed_policies{job="claviger", instance="a:7301"}', values: 0x5 2x10 1x100}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="ClavigerPoliciesClosed"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 30m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples: [{labels: '{alertname="ClavigerPoliciesUnconfirmed"}', value: 1}]
+
   - name: the majority is gone
     interval: 1m
     input_series:

@@ -16,6 +16,7 @@ import (
 var publicReasons = map[string]string{
 	readiness.PartCluster:  "the key cluster does not confirm this instance's writes",
 	readiness.PartQuorum:   "too few nodes of the key cluster are reachable",
+	readiness.PartRepair:   "the key cluster was restored, and waits for the approvers to repair the app's policy",
 	readiness.PartDatabase: "this instance cannot read or write the app's database",
 	readiness.PartDisk:     "this instance cannot write to its disk",
 }

@@ -106,6 +106,7 @@ func (h *Host) newPool() *project.Pool {
 	return project.NewPool(project.Config{
 		Runtime:  cfg.Runtime,
 		Runner:   cfg.Runner,
+		Paused:   cfg.Paused,
 		Egress:   cfg.Egress,
 		Largest:  wire.Limits(cfg.Largest),
 		Budget:   cfg.Budget,

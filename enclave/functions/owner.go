@@ -34,6 +34,9 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 	if err != nil {
 		return answer(wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadBundle, "the encrypted deployment is malformed")))
 	}
+	if refused := h.pool.RefusalIfPaused(); refused != nil {
+		return answer(wire.ReplyOf(refused))
+	}
 	if refused := h.admitDeployment(ctx, id, &m); refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
@@ -162,6 +165,9 @@ func (h *Host) executeOrder(ctx context.Context, m *wire.OrderMessage) (result a
 	id, err := wire.ProjectIDOf(m.Owner, m.Project)
 	if err != nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "%v", err), nil
+	}
+	if refused := h.pool.RefusalIfPaused(); refused != nil {
+		return nil, refused, nil
 	}
 	if known, err := h.pool.Known(ctx, id); err != nil || !known {
 		return nil, project.NotFound(id), err // the caller ignores the refusal if there is an error

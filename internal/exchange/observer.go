@@ -10,6 +10,9 @@ func WithFailureObserver(ctx context.Context, observe func(error)) context.Conte
 	return context.WithValue(ctx, failureObserverKey{}, observe)
 }
 
+// IsObserved reports whether ctx has a failure observer.
+func IsObserved(ctx context.Context) bool { return ctx.Value(failureObserverKey{}) != nil }
+
 // FailureObserver returns the observer of ctx, or a function that does nothing.
 func FailureObserver(ctx context.Context) func(error) {
 	if observe, ok := ctx.Value(failureObserverKey{}).(func(error)); ok {

@@ -18,7 +18,8 @@ import (
 
 // allParts lists every component that the metric claviger_missing has a label for.
 var allParts = []string{
-	PartCluster, PartQuorum, PartDatabase, PartEvidence, PartCollateral, PartDisk, PartBuild, PartAdmission, PartOperators, partOther,
+	PartCluster, PartQuorum, PartDatabase, PartEvidence, PartCollateral, PartDisk, PartBuild, PartAdmission, PartOperators,
+	PartRepair, partOther,
 }
 
 // partOther stands for a readiness error that names no component. Only its text explains it.
@@ -35,6 +36,7 @@ const (
 	PartBuild      = "build"     // a newer build is required
 	PartAdmission  = "admission" // the cluster responds, but has not admitted this process
 	PartOperators  = "operators" // the operators must make a decision first
+	PartRepair     = "repair"    // a recovery has lost entries, and the approvers have not reopened the policy
 )
 
 // Lack is a readiness failure that names the missing component.

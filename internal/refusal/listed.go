@@ -18,10 +18,10 @@ func DespiteListedCode(failures []api.Failure) []api.Failure {
 	isForOtherCode := map[string]bool{}
 	for _, f := range failures {
 		if codeClause.MatchString(f.Clause) {
-			isForOtherCode[entryOf(f)] = true
+			isForOtherCode[EntryOf(f)] = true
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(failures), func(f api.Failure) bool { return isForOtherCode[entryOf(f)] })
+	return slices.DeleteFunc(slices.Clone(failures), func(f api.Failure) bool { return isForOtherCode[EntryOf(f)] })
 }
 
 // DropHintsOfOtherBuilds clears the hints of the entries for other code, if an entry matches the refused code.
@@ -29,17 +29,17 @@ func DespiteListedCode(failures []api.Failure) []api.Failure {
 func DropHintsOfOtherBuilds(failures []api.Failure) {
 	listsCode := map[string]bool{}
 	for _, f := range DespiteListedCode(failures) {
-		listsCode[entryOf(f)] = true
+		listsCode[EntryOf(f)] = true
 	}
 	for i, f := range failures {
-		if len(listsCode) > 0 && !listsCode[entryOf(f)] {
+		if len(listsCode) > 0 && !listsCode[EntryOf(f)] {
 			failures[i].Hint = ""
 		}
 	}
 }
 
-// entryOf returns "allow 2" for the alternative "allow 2: C:…". All failures of a constraint have the entry "".
-func entryOf(f api.Failure) string {
+// EntryOf returns "allow 2" for the alternative "allow 2: C:…". All failures of a constraint have the entry "".
+func EntryOf(f api.Failure) string {
 	entry, _, _ := strings.Cut(f.Alternative, ":")
 	if !strings.HasPrefix(entry, "allow ") {
 		return ""

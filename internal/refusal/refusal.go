@@ -71,7 +71,7 @@ func kindOfDenial(failures []api.Failure) Kind {
 	}
 	severest := map[string]Kind{}
 	for _, f := range failures {
-		alternative := entryOf(f)
+		alternative := EntryOf(f)
 		severest[alternative] = max(severest[alternative], kindOfClause(f))
 	}
 	return slices.Min(slices.Collect(maps.Values(severest)))

@@ -51,6 +51,8 @@ func (c *Connection) explainError(ctx context.Context, err error) error {
 		return nil
 	case matchesAny(err, seal.ErrClosed, client.ErrClosed):
 		return ErrClosed
+	case refusal.RepairOf(err) != refusal.NoRepair:
+		return withKind(ErrUnconfirmed, err)
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && matchesAny(err, ctx.Err(), context.Cause(ctx)):
 		return fmt.Errorf("%w at %s (if its nodes have moved, %s): %w",
 			ErrUnavailable, strings.Join(c.Place.Cluster.Endpoints, ", "), c.NewAddresses, err)

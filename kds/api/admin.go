@@ -27,6 +27,8 @@ const (
 	AdminClockLead     = "clock-lead"     // from feature level 14 on
 	AdminAWS           = "aws"            // from feature level 16 on
 	AdminLeaveOnStop   = "leave-on-stop"  // from feature level 19 on
+
+	AdminCloseAfterLoss = "close-after-loss" // from feature level 20 on
 )
 
 // ErrAdmin means that an admin statement is invalid. Operators should not sign it, and a cluster refuses it.
@@ -46,7 +48,7 @@ type AdminStatement struct {
 
 // AdminBody is the change that a statement orders. It is a *NodePolicyChange, *Ticket, *RemoveSlot, *Stop, *Team,
 // *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *BindingsDrop, *ReleaseQuotas, *MovesAllowance, *TeamRights,
-// *ClockLead, *AWSSwitch or *LeaveOnStop.
+// *ClockLead, *AWSSwitch, *LeaveOnStop or *CloseAfterLoss.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // checks the bounds that do not depend on the state
@@ -236,6 +238,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(AWSSwitch)
 	case AdminLeaveOnStop:
 		body = new(LeaveOnStop)
+	case AdminCloseAfterLoss:
+		body = new(CloseAfterLoss)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

@@ -78,6 +78,11 @@ type Cluster struct {
 	AWS bool `json:"aws,omitempty" since:"14"` // the cluster accepts evidence from AWS; see AWSSwitch
 
 	LeaveOnStop bool `json:"leave_on_stop,omitempty" since:"19"` // a node that stops cleanly gives up its vote; see LeaveOnStop
+
+	CloseAfterLoss      bool            `json:"close_after_loss,omitempty" since:"20"`     // see CloseAfterLoss
+	Losses              []LossyRecovery `json:"losses,omitempty" since:"20"`               // oldest first; from feature level 17 on
+	UnconfirmedPolicies uint64          `json:"unconfirmed_policies,omitempty" since:"20"` // they await their repair after a loss
+	ClosedPolicies      uint64          `json:"closed_policies,omitempty" since:"20"`      // those among them that release nothing
 }
 
 // Policy verifies the reply's node policy under the manifest that Verify returned. The operators must have signed its version and

@@ -33,8 +33,9 @@ const (
 	CodeClientOutdated  Code = "client_outdated"   // the client is too old to understand the answer
 	CodeQuota           Code = "quota_used"        // one of the operators' quotas is used up for now; nothing was released
 	CodeNoSecret        Code = "no_secret"         // the policy accepts the caller, but has no such secret
-	CodeUnconfirmed     Code = "unconfirmed"       // a recovery has lost entries, and the approvers have not confirmed the secret yet
+	CodeUnconfirmed     Code = "unconfirmed"       // a recovery has lost entries, and the approvers have not confirmed the policy yet
 	CodeDisabled        Code = "version_disabled"  // the approvers have disabled this key version, and can enable it again
+	CodeClosed          Code = "policy_closed"     // a recovery has lost entries, and the approvers have not reopened the policy yet
 )
 
 // statusOf maps each code to its HTTP status.
@@ -59,6 +60,7 @@ var statusOf = map[Code]int{
 	CodeNoSecret:        404,
 	CodeUnconfirmed:     409,
 	CodeDisabled:        409,
+	CodeClosed:          503,
 }
 
 // laterCodes lists the codes that revision 1 does not know. For each, it gives the first revision that knows it, and the
@@ -73,6 +75,7 @@ var laterCodes = map[Code]struct {
 	CodeNoSecret:       {12, CodeNotFound},
 	CodeUnconfirmed:    {12, CodePolicyDenied},
 	CodeDisabled:       {13, CodeNotFound},
+	CodeClosed:         {20, CodeBusy},
 }
 
 // Since returns the revision that introduced the code.
@@ -96,7 +99,7 @@ func (c Code) Known() bool {
 // Retry reports whether the same request may succeed at another node or a moment later.
 func (c Code) Retry() bool {
 	switch c {
-	case CodeNotLeader, CodeNoQuorum, CodeBusy, CodeStale, CodeHalted, CodeNodeOutdated, CodeQuota:
+	case CodeNotLeader, CodeNoQuorum, CodeBusy, CodeStale, CodeHalted, CodeNodeOutdated, CodeQuota, CodeClosed:
 		return true
 	}
 	return false

@@ -149,6 +149,9 @@ type RegisterCount struct {
 	Confirmed   bool   `json:"confirmed"`                 // whether the named register is confirmed; without a name, whether unused registers are confirmed
 	Version     uint64 `json:"version"`                   // version of the named register; 0 if it was never used
 	Holds       bool   `json:"holds,omitempty" since:"9"` // the named register is confirmed, and holds the digest in the request
+
+	ConfirmedEpoch uint64 `json:"confirmed_epoch,omitempty" since:"20"` // in which people last confirmed all registers; 0 if never
+	Closed         bool   `json:"closed,omitempty" since:"20"`          // the policy releases nothing; see CloseAfterLoss
 }
 
 // RegistersConfirmation is a statement of the operators about the registers of constraints. Its effect depends on the field Accept:

@@ -33,7 +33,8 @@ import (
 //	17 the members of a team, and the limit and number of its policies
 //	18 SecretInfo.Index and Usage.Forgotten
 //	19 Cluster.LeaveOnStop
-func KnownRevision() uint64 { return 19 }
+//	20 closed policies, CodeClosed, the statement "reopen", Cluster.Losses, and SecretInfo.Epoch
+func KnownRevision() uint64 { return 20 }
 
 // Revision is the API revision of an earlier release. Its value never changes.
 //

@@ -62,6 +62,9 @@ type SecretInfo struct {
 	// Index is set only in the reply to a write or deletion. It is the last log entry that the node had applied when it
 	// replied. A copy of the state that ends earlier is outdated.
 	Index uint64 `json:"index,omitempty" since:"18"`
+
+	// Epoch is that of the write. A version number alone does not identify a write, because it is used again after a loss.
+	Epoch uint64 `json:"epoch,omitempty" since:"20"`
 }
 
 // SecretRequest names one secret of a policy. It is the body of POST /v1/secrets/read, which needs evidence. It is also the body of POST

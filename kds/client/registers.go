@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/internal/batch"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -129,7 +130,11 @@ func (b *stepBatcher) sendSteps(ctx context.Context, steps []api.RegisterStep) (
 		return err
 	}
 	lost := false // whether a failed attempt may have run the steps
-	noteFailure := func(err error) { lost = lost || mayHaveExecuted(err) }
+	observe := exchange.FailureObserver(ctx)
+	noteFailure := func(err error) {
+		lost = lost || mayHaveExecuted(err)
+		observe(err)
+	}
 	err := b.client.runCallObserved(ctx, call{http.MethodPost, pathRegisters, req, &reply, checkReply}, noteFailure)
 	if err != nil {
 		return nil, err
@@ -138,6 +143,10 @@ func (b *stepBatcher) sendSteps(ctx context.Context, steps []api.RegisterStep) (
 		out[i].maybeDoneEarlier = lost
 	}
 	return out, nil
+}
+
+func (b *stepBatcher) sendAlone(ctx context.Context, steps ...api.RegisterStep) ([]registerAnswer, error) {
+	return b.sendSteps(ctx, steps)
 }
 
 // mayHaveExecuted reports whether a request that failed may have been carried out.
@@ -183,7 +192,11 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 	if err := req.Check(); err != nil { // an invalid step would fail its whole batch
 		return registerAnswer{}, err
 	}
-	answers, err := r.batcher.steps(ctx, st)
+	send := r.batcher.steps
+	if exchange.IsObserved(ctx) { // in a batch, the step could wait behind others without an attempt of its own
+		send = r.batcher.sendAlone
+	}
+	answers, err := send(ctx, st)
 	if err != nil {
 		return registerAnswer{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/claviger/claviger/internal/strictjson"
@@ -46,10 +47,20 @@ const (
 	ConfirmRegisters Kind = "confirm-registers"
 	Read             Kind = "read" // lets its one signer read a policy's usage, or a team's policies; never carried out
 
+	// Reopen lets a policy release keys again, which a recovery has closed: see api.CloseAfterLoss. Its field After names the
+	// state of the policy that the approvers have read. Like ConfirmRegisters, it does not change the policy.
+	Reopen Kind = "reopen"
+
 	// ReadAudit lets whoever holds it read the audit trail of one policy, and nothing else. One approver signs it, for at most
 	// MaxOpen. It is never carried out.
 	ReadAudit Kind = "read-audit"
 )
+
+// JoinsHistory reports whether an applied statement of this kind becomes the policy's last statement, which the next one must
+// name. It then also ends all open proposals.
+func (k Kind) JoinsHistory() bool {
+	return !slices.Contains([]Kind{Reject, ConfirmRegisters, Reopen, Read, ReadAudit}, k)
+}
 
 // ErrStatement means that a text is not a valid statement in this version of the format.
 var ErrStatement = errors.New("policy statement refused")
@@ -225,7 +236,7 @@ func (s *Statement) checkFieldsMatchKind() error {
 		usesCounter = true
 	case Reject:
 		usesProposal = true
-	case ConfirmRegisters, EnableKeys, SettleHandover: // these use none of the three
+	case ConfirmRegisters, Reopen, EnableKeys, SettleHandover: // these use none of the three
 	default:
 		return statementError(fmt.Sprintf("unknown kind %.40q", s.Kind))
 	}

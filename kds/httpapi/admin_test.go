@@ -49,8 +49,8 @@ func TestReadinessNamesWhatIsMissing(t *testing.T) {
 		if c.err != nil {
 			ready = "claviger_ready 0\n"
 		}
-		if _, metrics := get("/metrics"); !strings.Contains(metrics, ready) || !strings.Contains(metrics, c.part) || strings.Count(metrics, "claviger_missing{") != 10 || !strings.Contains(metrics, "claviger_build_info{") {
-			t.Errorf("/metrics with %v: got %s, want %q, %q, 10 parts and the build info", c.err, metrics, ready, c.part)
+		if _, metrics := get("/metrics"); !strings.Contains(metrics, ready) || !strings.Contains(metrics, c.part) || strings.Count(metrics, "claviger_missing{") != 11 || !strings.Contains(metrics, "claviger_build_info{") {
+			t.Errorf("/metrics with %v: got %s, want %q, %q, 11 parts and the build info", c.err, metrics, ready, c.part)
 		}
 		if n := strings.Count(lines.String(), "\n"); n != c.logged {
 			t.Errorf("%v: got %d log lines, want %d: %s", c.err, n, c.logged, &lines)

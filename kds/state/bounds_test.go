@@ -191,8 +191,10 @@ func TestEntryBounds(t *testing.T) {
 		"recovery, and more holds":  {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, maxStateBelowSecrets+1 }), false},
 		"recovery, with secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, maxStateBelowAudit }), true},
 		"recovery, more secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelAudit-1, maxStateBelowAudit+1 }), false},
-		"recovery, with trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelAudit, maxStateSize }), true},
-		"recovery, more trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelAudit, maxStateSize+1 }), false},
+		"recovery, with trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelAudit, maxStateBelowClosing }), true},
+		"recovery, more trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelClosing-1, maxStateBelowClosing+1 }), false},
+		"recovery, with closing":    {opening(func(e *Recover) { e.Level, e.Size = LevelClosing, maxStateSize }), true},
+		"recovery, more closing":    {opening(func(e *Recover) { e.Level, e.Size = LevelClosing, maxStateSize+1 }), false},
 		"recovery, no hash":         {opening(func(e *Recover) { e.SHA256 = [32]byte{} }), false},
 		"recovery, no approvals":    {opening(func(e *Recover) { e.Approvals = nil }), false},
 	}) {

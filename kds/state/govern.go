@@ -93,7 +93,7 @@ func (d *data) checkPolicyUnchanged(policy, last [32]byte) error {
 	switch {
 	case !ok:
 		return ErrPolicy
-	case p.Last != last:
+	case p.Last != last, d.isClosed(p): // a node that is behind may not know that the policy is closed
 		return ErrPolicyMoved
 	}
 	return nil
@@ -209,6 +209,10 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 		}
 	case govern.ConfirmRegisters:
 		return d.approveConfirmation(p, inForce, e, s, signers, states)
+	case govern.Reopen:
+		if !d.isClosed(p) {
+			return Governed{Policy: p.ID, Done: true}, nil
+		}
 	}
 	result, err := d.recordApprovals(p, inForce, e, s, signers)
 	if err != nil {
@@ -279,6 +283,8 @@ func checkStatementLevel(s *govern.Statement, level uint64) error {
 			ErrLevel, LevelCreationEpoch, level)
 	case s.Kind == govern.ConfirmRegisters && level < LevelRegisters:
 		return fmt.Errorf("%w: there are no registers before feature level %d", ErrStatement, LevelRegisters)
+	case s.Kind == govern.Reopen && level < LevelClosing:
+		return fmt.Errorf("%w: no policy is closed before feature level %d", ErrStatement, LevelClosing)
 	case s.AcceptsMany() && level < LevelQuotas:
 		return ErrOneState
 	case s.GivesUpHolders() && level < LevelHolds:
@@ -313,6 +319,10 @@ func (d *data) checkStatementIsNext(p *Policy, s *govern.Statement, now time.Tim
 // approveConfirmation records signatures for a ConfirmRegisters statement. Once there are enough signatures, it changes the
 // registers. A confirmation that would have no effect is reported as done at once.
 func (d *data) approveConfirmation(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval, states []byte) (any, error) {
+	// No store can bring its register up to date while the policy is closed, and none can do so after the confirmation.
+	if s.Register == "" && s.Accept.IsZero() && d.isClosed(p) {
+		return nil, fmt.Errorf("%w. Then start the workloads, and only then confirm it", closedError(p))
+	}
 	c := &confirmation{name: s.Register, accept: s.Accept, version: s.Version, states: states}
 	confirmed, unchanged, err := d.registersAfterConfirmation(derive.Policy(p.ID), c, policyBinding)
 	if err != nil {
@@ -361,6 +371,9 @@ func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s
 	}
 	if result.Done && s.Kind == govern.Change {
 		next.floorsBindNamedBuilds = d.level >= LevelNamedBuilds
+	}
+	if result.Done && s.Kind == govern.Reopen {
+		next.reopened = d.epoch
 	}
 
 	// Withdrawn signatures must be remembered only while Last stays the same. A new Last makes all older proposals invalid.
@@ -501,7 +514,7 @@ func (p *Policy) addApprovals(e *Govern, s *govern.Statement, inForce *govern.Do
 		}
 		return false, inForce.Approvers.Threshold - have, nil
 	}
-	if s.Kind == govern.ConfirmRegisters { // a confirmation only closes its proposal, and does not become the policy's last statement
+	if !s.Kind.JoinsHistory() { // it ends only its own proposal
 		p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Statement, proposal.Statement) })
 		return true, 0, nil
 	}

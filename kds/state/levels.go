@@ -7,7 +7,7 @@ import (
 )
 
 // highestLevel is the highest feature level of this build.
-const highestLevel = 19
+const highestLevel = 20
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -94,6 +94,9 @@ const (
 	LevelDepartures = 19
 	// LevelSwaps lets two slots swap their machines, if no node has joined either since the last recovery.
 	LevelSwaps = 19
+
+	// LevelClosing lets the operators keep policies closed after a recovery that lost entries, until their approvers reopen them.
+	LevelClosing = 20
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind
@@ -121,6 +124,8 @@ func RequiredLevel(body api.AdminBody) uint64 {
 		return LevelAWS
 	case *api.LeaveOnStop:
 		return LevelDepartures
+	case *api.CloseAfterLoss:
+		return LevelClosing
 	}
 	return math.MaxUint64
 }

@@ -29,6 +29,7 @@ func TestAdminStatementsNeedTheirLevel(t *testing.T) {
 		{new(api.ClockLead), 14},
 		{new(api.AWSSwitch), 16},
 		{new(api.LeaveOnStop), 19},
+		{new(api.CloseAfterLoss), 20},
 	} {
 		kind := c.body.AdminKind()
 		if got := RequiredLevel(c.body); got != c.level {

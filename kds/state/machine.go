@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/kds/api"
@@ -176,6 +177,7 @@ type View struct {
 	NextNodePolicy   []string // the node policy that comes into force when all members satisfy it; nil if no policy is waiting
 	AWS              bool     // evidence of AWS is allowed
 	LeaveOnStop      bool     // a node that stops cleanly gives up its vote
+	CloseAfterLoss   bool     // a policy releases nothing after a loss, until its approvers reopen it
 }
 
 // data is the state. It is a value: nothing that it points to is ever changed in place. So a copy of the struct is a snapshot.
@@ -220,6 +222,7 @@ type data struct {
 	rollout           rollout
 	allowsAWS         bool
 	leaveOnStop       bool
+	closing           closing
 	trails            trails
 	pendingRecovery   *pendingRecovery // while it is set, all other fields except applied are zero
 }
@@ -231,6 +234,9 @@ type Machine struct {
 	data       data  // guarded by mu
 	halted     error // guarded by mu; nil while running
 	tail       tail  // the newest leaves of the transparency log; guarded by mu
+
+	signedChanges uint64 // counts the events that can close, reopen or confirm a policy; guarded by mu
+	repairs       atomic.Pointer[countedRepairs]
 
 	writeCounts writeCounts
 }
@@ -277,6 +283,10 @@ func (m *Machine) Apply(index uint64, entry []byte) (result any) {
 	}
 	m.data.partialLists = m.data.listsThatFitSnapshot()
 	m.updateTail(before.log, out)
+	switch out.(type) {
+	case Governed, Operated, Recovered:
+		m.signedChanges++
+	}
 	return out
 }
 
@@ -438,6 +448,7 @@ func (d *data) bootstrapCluster(g *Genesis) (any, error) {
 	}
 	founded.allowsAWS = g.Level >= LevelAWS && NamesAWS(founded.nodeConstraints)
 	founded.leaveOnStop = g.Level >= LevelDepartures
+	founded.closing.Enabled = g.Level >= LevelClosing
 	if err := founded.appendEpochLeaf(); err != nil {
 		return nil, err
 	}
@@ -648,6 +659,7 @@ func (m *Machine) View() View {
 		NextNodePolicy: d.rollout.constraints,
 		AWS:            d.allowsAWS,
 		LeaveOnStop:    d.leaveOnStop,
+		CloseAfterLoss: d.closing.Enabled,
 	}
 	if d.pendingRecovery != nil {
 		v.Recovering = true

@@ -86,6 +86,9 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, attached attachmen
 	case *api.LeaveOnStop:
 		d.leaveOnStop = b.Enabled
 		return nil
+	case *api.CloseAfterLoss:
+		d.closing.Enabled = b.Enabled
+		return nil
 	}
 	return errUnknownAdminKind
 }

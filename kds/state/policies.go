@@ -49,6 +49,8 @@ type Policy struct {
 
 	versions  keyVersions
 	nameTaken bool // see NameTaken; from LevelKeyRecords on
+
+	reopened uint64 // the last epoch in which its approvers have reopened it; from LevelClosing on
 }
 
 // NameTaken reports whether the policy's name belongs to another policy. Such a policy is found only by its id.

@@ -95,7 +95,8 @@ func genGovern(t testing.TB, rt *rapid.T) Entry {
 		change.Kind, change.Document = govern.Change, policyDocument(rapid.Uint16Max(3).Draw(rt, "svn"))
 		s.Kind, s.Name, s.Proposal = govern.Reject, "acme/orders", govern.Hash(marshalStatement(t, &change))
 	case 4:
-		s.Kind, s.Name = govern.ConfirmRegisters, "acme/orders"
+		s.Kind = rapid.SampledFrom([]govern.Kind{govern.ConfirmRegisters, govern.Reopen}).Draw(rt, "kind")
+		s.Name = "acme/orders"
 	case 0:
 		return approvedBy(t, first, alice)
 	case 1:

@@ -202,6 +202,9 @@ func (d *data) recordLoss() {
 	if d.level >= LevelSecrets {
 		d.secrets.lossEpoch = d.epoch
 	}
+	if d.level >= LevelClosing {
+		d.closing.Sequences = append(slices.Clone(d.closing.Sequences), sequenceAtLoss{Epoch: d.epoch, Next: d.adminSequence + 1})
+	}
 }
 
 // checkStateMatches compares the state with the statement that the operators read and signed. The signed hash proves only that

@@ -377,6 +377,11 @@ func readPolicy(src *snapshotReader, level uint64, p *Policy) error {
 			return err
 		}
 	}
+	if level >= LevelClosing {
+		if err := src.readValue(maxUintSize, &p.reopened); err != nil {
+			return err
+		}
+	}
 	return checkWithdrawals(p.withdrawn)
 }
 
@@ -424,7 +429,7 @@ func parseRegisters(src *snapshotReader, knownLevel uint64) (*data, error) {
 	return d, nil
 }
 
-// restoreSectionsAfterPolicies reads the registers, the holds, the secrets, the two switches and the audit trails, with which the
+// restoreSectionsAfterPolicies reads the registers, the holds, the secrets, the operators' settings and the audit trails, with which the
 // snapshot must end.
 func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapshotReader) error {
 	var err error
@@ -445,6 +450,9 @@ func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapsh
 		return err
 	}
 	if err := d.restoreLeaveOnStop(src); err != nil {
+		return err
+	}
+	if err := d.restoreClosing(src); err != nil {
 		return err
 	}
 	if err := d.restoreTrails(src); err != nil {

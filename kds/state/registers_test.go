@@ -55,6 +55,14 @@ func mustApplySteps(t testing.TB, m *Machine, b Basis, steps ...RegisterStep) []
 // or empty.
 func recoverMachine(t testing.TB, m *Machine, accept string) *Machine {
 	t.Helper()
+	next := recoverAndClose(t, m, accept)
+	next.data.closing.Enabled = false
+	return next
+}
+
+// recoverAndClose is like recoverMachine, but keeps the setting that closes the policies.
+func recoverAndClose(t testing.TB, m *Machine, accept string) *Machine {
+	t.Helper()
 	p := planRecovery(t, m)
 	enclave := 0xe0 + byte(p.statement.Epoch)
 	p.statement.Accept, p.statement.Enclave = accept, [32]byte{enclave}
@@ -385,7 +393,7 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 	one, two := bindingOfConstraint(t, "C:aa"), bindingOfConstraint(t, "C:bb")
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", 1, 1), newStep(StepSwap, two, "db", 1, 1), newStep(StepSwap, one, "old", 1, 1), newStep(StepRemove, one, "old", 1, 1))
 	good := snapshotBytes(t, m)
-	const noHolds = 6 + 10 + 2 + emptyTrailsSize                                        // bytes that follow the records: no holds, no secrets, two switches, and no trails
+	const noHolds = 6 + 10 + settingsSize + emptyTrailsSize                             // bytes that follow the records: no holds, no secrets, the settings, and no trails
 	at := len(good) - noHolds - tombstoneBytes - 2*registerRowBytes - 2*bindingRowBytes // where records begin
 	if err := New().Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)

@@ -124,6 +124,8 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 	switch {
 	case old != nil && old.sameWrite(next):
 		return StoredSecret{Secret: old}, nil // a retry of a write that has succeeded
+	case !next.Deleted() && d.isClosed(p): // the loss may have brought back a writer who was removed
+		return nil, fmt.Errorf("%w. Then store the secret", closedError(p))
 	case next.Version != storedVersion+1:
 		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, storedVersion, next.Version)
 	case next.Deleted() && !d.secretMayExist(p, old):

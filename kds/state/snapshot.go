@@ -23,8 +23,10 @@ const (
 	maxStateBelowSecrets = maxStateBelowMoves + maxNodesSize + maxHoldsSize
 	// maxStateBelowAudit adds the secrets.
 	maxStateBelowAudit = maxStateBelowSecrets + maxSecretsSize
-	// maxStateSize adds the audit trails. It bounds the snapshot of a running cluster at this build's highest level.
-	maxStateSize = maxStateBelowAudit + maxTrailsSize
+	// maxStateBelowClosing adds the audit trails.
+	maxStateBelowClosing = maxStateBelowAudit + maxTrailsSize
+	// maxStateSize adds the state of LevelClosing. It bounds the snapshot of a running cluster at this build's highest level.
+	maxStateSize = maxStateBelowClosing + maxClosingSize + api.MaxPolicies*maxUintSize
 
 	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
 	// the part of the old snapshot that has arrived.
@@ -49,6 +51,8 @@ func maxStateSizeAt(level uint64) uint64 {
 		return maxStateBelowSecrets
 	case level < LevelAudit:
 		return maxStateBelowAudit
+	case level < LevelClosing:
+		return maxStateBelowClosing
 	}
 	return maxStateSize
 }
@@ -232,6 +236,7 @@ func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
 		d.writeSecrets,
 		d.writeAWS,
 		d.writeLeaveOnStop,
+		d.writeClosing,
 		d.writeTrails,
 	}
 	var written int64
@@ -279,6 +284,9 @@ func (d *data) encodePolicy(p *Policy) ([]byte, error) {
 	if d.level >= LevelKeyRecords {
 		values = append(values, p.nameTaken)
 	}
+	if d.level >= LevelClosing {
+		values = append(values, p.reopened)
+	}
 	return marshalSequence(values)
 }
 
@@ -311,6 +319,7 @@ func (m *Machine) Restore(r io.Reader) error {
 		return m.halted
 	}
 	m.data = *d
+	m.signedChanges++
 	m.tail = tail{firstIndex: d.log.size, restoredLog: d.log}
 	return nil
 }

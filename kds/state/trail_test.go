@@ -16,6 +16,9 @@ import (
 // emptyTrailsSize is the size in bytes of the last section of a snapshot without trails and recoveries.
 const emptyTrailsSize = 3
 
+// settingsSize is the size of the operators' settings in the snapshot of a new cluster. They come before the trails.
+const settingsSize = 2 + 3
+
 // auditedBatch joins releases to one entry, with a record for each release under a policy.
 func auditedBatch(t testing.TB, list ...Entry) *AuditedReleases {
 	t.Helper()

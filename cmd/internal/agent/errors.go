@@ -52,7 +52,7 @@ func classOf(err error) error {
 	switch {
 	case errors.Is(err, workloadkeys.ErrNoRoom):
 		return ErrLimit
-	case errors.Is(err, workloadkeys.ErrUnconfirmed):
+	case errors.Is(err, workloadkeys.ErrUnconfirmed), refusal.RepairOf(err) != refusal.NoRepair:
 		return ErrUnconfirmed
 	case errors.Is(err, workloadkeys.ErrRetired), errors.Is(err, workloadkeys.ErrNoVersion),
 		errors.Is(err, workloadkeys.ErrWaiting), errors.Is(err, client.ErrSecretValue),
@@ -70,8 +70,6 @@ func classOf(err error) error {
 	switch p.Code {
 	case api.CodeNoSecret:
 		return ErrNotFound
-	case api.CodeUnconfirmed:
-		return ErrUnconfirmed
 	case api.CodeQuota:
 		return ErrLimit
 	case api.CodeBadRequest, api.CodeTooLarge, api.CodeNotFound: // not_found refers to a policy, a route or a key version, and not to a secret

@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -95,6 +96,7 @@ type Service struct {
 	log         *slog.Logger
 	table       *postgres.Table // nil if the stores are in files
 	constraints *runtimeConstraints
+	closed      atomic.Bool // the last answer of the cluster has said that the runtime's policy is closed
 }
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
@@ -208,6 +210,7 @@ func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config 
 		Files:             persist.Dir(p.Data),
 		Registers:         s.storeRegisters(p.NoFreshnessUnsafe),
 		NoFreshnessUnsafe: p.NoFreshnessUnsafe,
+		Paused:            s.checkPolicyOpen,
 		MaxCalls:          p.MaxCalls,
 		Logger:            p.Log,
 		Clock:             p.Platform.Clock,

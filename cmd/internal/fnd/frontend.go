@@ -24,6 +24,7 @@ import (
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -91,6 +92,9 @@ func (f *frontend) unavailableDetail() string {
 	if problem, ok := errors.AsType[*api.Problem](f.waitReason); ok && problem.Code == api.CodeDisabled {
 		return "the database of this function host needs an earlier key, and " + problem.Detail
 	}
+	if refusal.RepairOf(f.waitReason) == refusal.Reopening {
+		return errPolicyClosed.Error()
+	}
 	if errors.Is(f.waitReason, persist.ErrLostRotation) {
 		return "a recovery may have lost a rotation, but no data: this function host waits until the approvers run 'claviger repair'"
 	}
@@ -109,6 +113,8 @@ func (f *frontend) reportWaiting(err error) {
 	switch {
 	case errors.Is(err, errDatabase):
 		f.log.Warn("waiting for the database", "reason", err)
+	case refusal.RepairOf(err) != refusal.NoRepair:
+		f.log.Warn("waiting for the repair of the cluster", "reason", err)
 	case errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err):
 		f.log.Warn("waiting for approval", "reason", err)
 	default:
@@ -132,6 +138,9 @@ func (f *frontend) checkReady(context.Context) error {
 	defer f.mu.Unlock()
 	if f.waitReason == nil {
 		return &readiness.Lack{Part: readiness.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
+	}
+	if refusal.RepairOf(f.waitReason) != refusal.NoRepair {
+		return &readiness.Lack{Part: readiness.PartRepair, Err: f.waitReason}
 	}
 	if errors.Is(f.waitReason, backup.ErrNotAccepted) || waitsForApprovers(f.waitReason) {
 		return &readiness.Lack{Part: readiness.PartOperators, Err: f.waitReason}

@@ -2,6 +2,7 @@ package fnd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/claviger/claviger/internal/lifecycle/outage"
@@ -18,14 +19,29 @@ func (f *frontend) watchCluster(ctx context.Context, check func(context.Context)
 			return
 		}
 		format := "the cluster does not answer at %s; calls that write data are refused: %w"
-		if failure.Part == readiness.PartQuorum {
+		switch failure.Part {
+		case readiness.PartQuorum:
 			format = "too few nodes of the cluster at %s answer; calls that write data are refused: %w"
+		case readiness.PartRepair:
+			format = "the cluster at %s waits for its repair; calls are refused: %w"
 		}
 		f.outage.Store(&readiness.Lack{Part: failure.Part, Err: fmt.Errorf(format, f.endpoints, failure.Err)})
 	})
 }
 
-// checkCluster returns a readiness failure if the cluster is unreachable or has no quorum, and nil otherwise.
+// checkCluster returns a readiness failure if the cluster is unreachable, has no quorum, or has closed the runtime's policy.
 func (s *Service) checkCluster(ctx context.Context) *readiness.Lack {
-	return outage.Cluster(ctx, s.keys, "functions/ready")
+	failure := outage.Cluster(ctx, s.keys, "functions/ready")
+	s.closed.Store(failure != nil && failure.Part == readiness.PartRepair)
+	return failure
+}
+
+var errPolicyClosed = errors.New("the cluster was restored, and has closed this function host's policy. Ask its approvers to run 'claviger repair'")
+
+// checkPolicyOpen keeps a call from starting that could only wait for its deadline, and end with an unknown outcome.
+func (s *Service) checkPolicyOpen() error {
+	if s.closed.Load() {
+		return errPolicyClosed
+	}
+	return nil
 }

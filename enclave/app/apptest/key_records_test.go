@@ -3,7 +3,6 @@ package apptest
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -87,9 +85,7 @@ func (v *vault) loseEntriesOf(steps func()) {
 	v.Stop()
 	site.LoseCluster()
 	mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
-	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
-	mustSucceed(t, err)
-	site.kds, site.lostCluster = recovered, nil
+	site.recoverWithLoss()
 	v.restartUntilLogged("msg=ready")
 }
 

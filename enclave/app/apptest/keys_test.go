@@ -12,7 +12,6 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -365,9 +364,7 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 
 	site.LoseCluster()
 	mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
-	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
-	mustSucceed(t, err)
-	site.kds, site.lostCluster = recovered, nil
+	site.recoverWithLoss()
 	p.Inherit(first)
 	site.inheritingPolicies = nil // nobody signs
 	m.Start(first).Stop()

@@ -114,10 +114,22 @@ func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
 		site.LoseCluster()
 		mustSucceed(t, os.RemoveAll(filepath.Join(site.nodeDisks, "kds-copy"))) // of an earlier restore
 		mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
-		silent := slog.New(slog.DiscardHandler)
-		site.kds = mustGet(simcluster.RestartWithLoss(site.t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
-		site.lostCluster = nil
+		site.recoverWithLoss()
 	}
+}
+
+// recoverWithLoss restores the oldest disks. The policies are then unconfirmed, but not closed.
+func (site *Site) recoverWithLoss() {
+	ctx := site.t.Context()
+	recovered, err := simcluster.RestartWithLoss(ctx, site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
+	if err == nil {
+		err = recovered.Operate(ctx, &api.CloseAfterLoss{Enabled: false})
+	}
+	if err != nil {
+		site.t.Fatalf("recover the cluster: %v", err)
+	}
+	site.kds = recovered
+	site.lostCluster = nil
 }
 
 func checkAwaitsRepair(t *testing.T, keys *claviger.Keys) {

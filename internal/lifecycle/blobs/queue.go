@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/internal/exchange"
+	"github.com/claviger/claviger/internal/refusal"
 )
 
 // ErrNoAnswer means that a request to the cluster has timed out. Only Ready returns it, because calls try again until their context ends.
@@ -54,9 +55,13 @@ func (r *Ring) noteFailedAttempt(err error) { r.lastFailure.Store(&err) }
 
 // gaveUp returns the error of a caller whose context has ended.
 func (r *Ring) gaveUp(ctx context.Context) error {
-	if last := r.lastFailure.Load(); last != nil {
-		// The failure is not wrapped, because it may be a refusal that no quorum has confirmed.
-		return fmt.Errorf("%w; last: %v", context.Cause(ctx), *last)
+	last := r.lastFailure.Load()
+	switch {
+	case last == nil:
+		return context.Cause(ctx)
+	case refusal.RepairOf(*last) == refusal.Reopening:
+		return fmt.Errorf("%w; last: %w", context.Cause(ctx), *last)
 	}
-	return context.Cause(ctx)
+	// Any other failure is not wrapped, because it may be a refusal that no quorum has confirmed.
+	return fmt.Errorf("%w; last: %v", context.Cause(ctx), *last)
 }

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -43,6 +45,9 @@ func Watch(ctx context.Context, check func(context.Context) *readiness.Lack, rep
 		if failure != nil {
 			failed++
 		}
+		if failure != nil && failure.Part == readiness.PartRepair { // the cluster has answered, so this is no election
+			failed = failuresForOutage
+		}
 		if failed >= failuresForOutage {
 			report(failure) // failure is nil if this check has ended the outage
 		}
@@ -63,16 +68,28 @@ func Cluster(ctx context.Context, registers Registers, name string) *readiness.L
 	if err != nil {
 		return OfCluster(err)
 	}
-	_, _, err = r.Read(ctx)
+	// The client would repeat its request to a closed policy until the deadline.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	_, _, err = r.Read(exchange.WithFailureObserver(ctx, func(err error) {
+		if refusal.RepairOf(err) == refusal.Reopening {
+			cancel(err)
+		}
+	}))
 	return OfCluster(err)
 }
 
 // OfCluster turns the error of a register request into a readiness failure. It returns nil if err is nil, or if the cluster is
-// too old to have registers.
+// too old to have registers. An unconfirmed register is no failure either: a quorum has answered, and stores with newer
+// receipts can write.
 func OfCluster(err error) *readiness.Lack {
 	switch {
 	case err == nil, errors.Is(err, client.ErrOutdated), errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}):
 		return nil
+	case refusal.RepairOf(err) == refusal.Confirmation:
+		return nil
+	case refusal.RepairOf(err) == refusal.Reopening:
+		return &readiness.Lack{Part: readiness.PartRepair, Err: err}
 	case errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}):
 		return &readiness.Lack{Part: readiness.PartQuorum, Err: err}
 	}

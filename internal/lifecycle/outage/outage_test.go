@@ -3,6 +3,7 @@ package outage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -71,4 +73,22 @@ func TestDisk(t *testing.T) {
 	if lack := Disk(filepath.Join(dir, "gone")); lack == nil || lack.Part != readiness.PartDisk {
 		t.Errorf("a directory that is gone: %v", lack)
 	}
+}
+
+func TestRepairIsNoOutage(t *testing.T) {
+	if failure := OfCluster(fmt.Errorf("%w: register ready", register.ErrUnconfirmed)); failure != nil {
+		t.Errorf("an unconfirmed register gives %v, want none, because a quorum has answered", failure)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, end := context.WithCancel(t.Context())
+		defer end()
+		began := time.Now()
+		closed := fmt.Errorf("%w; last: %w", context.DeadlineExceeded, api.NewProblem(api.CodeClosed, ""))
+		Watch(ctx, func(context.Context) *readiness.Lack { return OfCluster(closed) }, func(failure *readiness.Lack) {
+			if failure.Part != readiness.PartRepair || time.Since(began) != Every {
+				t.Errorf("a closed policy is reported as %q after %v, want repair at the first check", failure.Part, time.Since(began))
+			}
+			end()
+		})
+	})
 }

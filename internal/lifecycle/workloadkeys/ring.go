@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -30,8 +29,8 @@ type Ring[T any] struct {
 	name   string
 	derive func(ctx context.Context, version uint64, key secret.Key) (T, error)
 
-	followMu sync.Mutex
-	current  atomic.Pointer[derivedVersions[T]]
+	followLock chan struct{} // unlike a mutex, it lets a caller give up while another waits for the cluster
+	current    atomic.Pointer[derivedVersions[T]]
 
 	waiterSlots    chan struct{} // a semaphore that limits the concurrent callers of Refresh
 	refreshLock    chan struct{} // held while the cluster is asked; guards nextRefresh and lastRefreshErr
@@ -54,6 +53,7 @@ func NewRing[T any](ctx context.Context, keys Source, name string, derive func(c
 		name:        name,
 		derive:      derive,
 		waiterSlots: make(chan struct{}, maxRefreshWaiters),
+		followLock:  make(chan struct{}, 1),
 		refreshLock: make(chan struct{}, 1),
 	}
 	r.current.Store(&derivedVersions[T]{})
@@ -76,8 +76,12 @@ func (r *Ring[T]) Follow(ctx context.Context) error {
 	if r.current.Load().span == r.keys.Live() {
 		return nil
 	}
-	r.followMu.Lock()
-	defer r.followMu.Unlock()
+	select {
+	case r.followLock <- struct{}{}:
+		defer func() { <-r.followLock }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 
 	old := r.current.Load()
 	next := &derivedVersions[T]{span: r.keys.Live()}

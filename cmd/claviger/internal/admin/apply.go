@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -16,6 +17,7 @@ import (
 // ApplyOptions says what Session.Apply may do. With the zero value, it only plans.
 type ApplyOptions struct {
 	Sign   bool
+	DryRun bool     // also show the differences of a policy that awaits its repair; it excludes Sign
 	Create bool     // create the policies that the cluster does not have
 	Only   []string // if not empty, sign only the statements with these hashes
 }
@@ -34,6 +36,7 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 		return nil, withCode(err)
 	}
 	defer release()
+	s.dryRun = options.DryRun
 
 	// Once the cluster has stopped answering, do not wait out a timeout for each remaining policy.
 	var outage error
@@ -59,11 +62,13 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 		if planned.Err != nil || !options.signs(planned.Plan) {
 			continue
 		}
+		step := s.keepHistory
 		if !planned.Plan.IsDone() {
-			outcomes[i] = try(func() (*Plan, error) { return s.addMissingApprovals(ctx, planned.Plan) })
+			step = s.addMissingApprovals
 		} else if len(planned.Plan.reverted) > 0 {
-			outcomes[i] = try(func() (*Plan, error) { return s.withdrawReverted(ctx, planned.Plan) })
+			step = s.withdrawReverted
 		}
+		outcomes[i] = try(func() (*Plan, error) { return step(ctx, planned.Plan) })
 	}
 	return outcomes, nil
 }
@@ -71,6 +76,15 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 func (o ApplyOptions) signs(p *Plan) bool {
 	isReviewed := len(o.Only) == 0 || slices.Contains(o.Only, p.Statement)
 	return o.Sign && isReviewed
+}
+
+// keepHistory saves the history of a policy that needs no change. The journal of a job thus has every applied statement, also
+// those that others have signed.
+func (s *Session) keepHistory(ctx context.Context, p *Plan) (*Plan, error) {
+	return p, s.reader.withView(ctx, func(_ context.Context, v *connect.View) error {
+		s.saveHistory(v, journal.At(&v.Now, v.Target.Now()), p.Current)
+		return nil
+	})
 }
 
 // withdrawReverted withdraws what the session's keys have proposed from a file that now equals the policy. Otherwise an

@@ -128,12 +128,14 @@ func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) erro
 			p.State = Applied
 		}
 		if p.Parsed.Kind == govern.Create {
-			p.Unconfirmed, _ = gate.AwaitsConfirmation(ctx, v, reply.Policy) // only advice: the policy exists in any case
+			standing, _ := gate.StandingOf(ctx, v, reply.Policy) // only advice: the policy exists in any case
+			p.Unconfirmed = standing.Unconfirmed
+			p.Closed = standing.Closed
 		}
 		if p.Unconfirmed {
 			p.Warnings.Addf(gate.WarnUnconfirmed, "the new policy awaits a confirmation, because a recovery may have lost it")
 		}
-		if p.Missing > 0 || p.Unconfirmed {
+		if p.Missing > 0 || p.Unconfirmed || p.Parsed.Kind == govern.Reopen {
 			p.Reference = gate.Reference(ctx, v, p.Name, reply.Policy)
 		}
 		return nil

@@ -16,7 +16,13 @@ import (
 // openGate joins a policy, which is nil before its creation, with the session's journals. If signers is empty, the
 // session's keys are the signers.
 func (s *Session) openGate(ctx context.Context, v *connect.View, p *api.Policy, signers ...govern.Key) (*gate.Gate, error) {
-	return gate.Open(ctx, v, p, gate.Signer{Streams: s.streams, KeyFiles: s.keys, Journals: s.Journals, Keys: signers})
+	return gate.Open(ctx, v, p, gate.Signer{
+		Streams:     s.streams,
+		KeyFiles:    s.keys,
+		Journals:    s.Journals,
+		Keys:        signers,
+		ListSecrets: func() ([]api.SecretInfo, error) { return s.reader.Secrets(ctx, p) },
+	})
 }
 
 // SaveHistory fetches a policy and copies its history into the journals in paths.

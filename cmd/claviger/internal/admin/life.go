@@ -29,6 +29,7 @@ type Life struct {
 	Forgotten  uint64             `json:"forgotten"` // the number of old statements that the cluster no longer stores
 
 	Unconfirmed bool `json:"unconfirmed,omitempty"` // see UnconfirmedCaution
+	Closed      bool `json:"closed,omitempty"`      // see ClosedCaution
 }
 
 // UnconfirmedCaution tells the reader of a policy that it awaits its repair.
@@ -37,10 +38,14 @@ func UnconfirmedCaution(name string) string {
 		"its approvers must confirm it with 'claviger repair'"
 }
 
+// ClosedCaution tells the reader of a policy that it releases nothing.
+const ClosedCaution = "it releases no keys until its approvers have reopened it, in the first round of 'claviger repair'"
+
 // ListedPolicy is a line in the list of a team's policies.
 type ListedPolicy struct {
 	api.PolicyLine
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	Closed      bool `json:"closed,omitempty"`
 }
 
 // Lister lists policies, and marks the unconfirmed ones. That takes a request for each, so it remembers the confirmed
@@ -56,16 +61,18 @@ func (l *Lister) List(ctx context.Context, r *Reader, team string) ([]ListedPoli
 		return nil, err
 	}
 	list := make([]ListedPolicy, len(lines))
-	err = r.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err = r.withView(ctx, func(ctx context.Context, v *connect.View) error {
 		for i, line := range lines {
 			list[i].PolicyLine = line
 			if epoch, _ := l.confirmedIn.Load(line.ID); epoch == v.Now.Epoch {
 				continue
 			}
-			list[i].Unconfirmed, err = gate.AwaitsConfirmation(ctx, v, line.ID)
+			standing, err := gate.StandingOf(ctx, v, line.ID)
 			if err != nil {
 				return connect.Unreached(err)
 			}
+			list[i].Unconfirmed = standing.Unconfirmed
+			list[i].Closed = standing.Closed
 			if !list[i].Unconfirmed {
 				l.confirmedIn.Store(line.ID, v.Now.Epoch)
 			}
@@ -103,7 +110,7 @@ func (s *statementSummary) IsAnsweredBy(key govern.Key) bool {
 
 // LifeOf describes a policy. events is its verified history.
 func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern.Event) (*Life, error) {
-	unconfirmed, err := gate.AwaitsConfirmation(ctx, v, p.ID)
+	standing, err := gate.StandingOf(ctx, v, p.ID)
 	if err != nil {
 		return nil, connect.Unreached(err)
 	}
@@ -121,7 +128,8 @@ func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern
 		Open:       []statementSummary{},
 		Forgotten:  p.Accepted - uint64(len(events)),
 
-		Unconfirmed: unconfirmed,
+		Unconfirmed: standing.Unconfirmed,
+		Closed:      standing.Closed,
 	}
 
 	var old *govern.Document

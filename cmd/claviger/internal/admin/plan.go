@@ -57,6 +57,7 @@ type Plan struct {
 	Signed      []string `json:"signed,omitempty"`      // fingerprints of the keys that have just signed
 	Missing     uint64   `json:"missing,omitempty"`     // the number of signatures that a waiting statement needs
 	Unconfirmed bool     `json:"unconfirmed,omitempty"` // the statement has created a policy that awaits a confirmation
+	Closed      bool     `json:"closed,omitempty"`      // that policy must be reopened first
 
 	Text      []byte            `json:"-"` // the bytes to sign
 	Parsed    *govern.Statement `json:"-"` // nil if the state is Unchanged
@@ -214,7 +215,7 @@ func (s *Session) passGate(ctx context.Context, v *connect.View, p *Plan, previe
 	if err != nil {
 		return gate.Clearance{}, err
 	}
-	verdict := g.Check(gate.Request{Statement: p.Parsed, Source: p.source, Preview: preview})
+	verdict := g.Check(gate.Request{Statement: p.Parsed, Source: p.source, Preview: preview, DryRun: s.dryRun})
 	p.Ends = append([]gate.Ending{}, verdict.Ends...)
 	p.Warnings = append(gate.Warnings{}, p.lasting...)
 	p.warn(verdict.Warnings.Only(gate.WarnBringsBack, gate.WarnWeakens, gate.WarnStillAllowed,

@@ -95,6 +95,22 @@ func (r *Reader) List(ctx context.Context, team string) ([]api.PolicyLine, error
 	return list, err
 }
 
+// Secrets describes the secrets of a policy.
+func (r *Reader) Secrets(ctx context.Context, p *api.Policy) (secrets []api.SecretInfo, err error) {
+	team, _, _ := govern.SplitName(p.Name)
+	request := api.SecretListRequest{Constraint: "POLICY:" + p.ID.String()}
+	request.Statement, request.Signature, err = r.Session(ctx, team)
+	if err != nil {
+		return nil, err
+	}
+	err = r.withView(ctx, func(ctx context.Context, v *connect.View) error {
+		list, err := v.Client.Secrets(ctx, request)
+		secrets = list.Secrets
+		return connect.Unreached(err)
+	})
+	return secrets, err
+}
+
 // clusterUsage is the usage of a policy, merged from the cluster members that answered.
 type clusterUsage struct {
 	*api.Usage

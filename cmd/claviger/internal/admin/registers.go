@@ -22,7 +22,8 @@ type Confirmation struct {
 	EvenIfConfirmed bool
 }
 
-// Confirm declares that rollback registers hold the latest state.
+// Confirm declares that rollback registers hold the latest state. A closed policy is only reopened, because none of its stores can
+// have brought its register up to date.
 func Confirm(which string, c Confirmation) Change {
 	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
@@ -38,6 +39,15 @@ func Confirm(which string, c Confirmation) Change {
 			return nil, alreadySo(govern.ConfirmRegisters, &p, events, "no confirmation is needed")
 		}
 
+		if register.Closed && c.Register == "" {
+			draft, err := s.draftReopening(v, &p, events)
+			if err == nil {
+				draft.Warnings.Addf(gate.WarnUnconfirmed, "the policy is closed, so this only REOPENS it. "+
+					"Then start its workloads, so that their stores catch up, and repeat the command to confirm it")
+			}
+			return draft, err
+		}
+
 		st, err := s.draftConfirmation(v, &p, c.Accept)
 		if err != nil {
 			return nil, err
@@ -46,7 +56,7 @@ func Confirm(which string, c Confirmation) Change {
 		if !c.Accept.IsZero() {
 			st.Version = register.Version
 		}
-		says := gate.ExplainStep(st, nil)
+		says := gate.ExplainStep(st, govern.InForce(events))
 		if c.Register != "" {
 			return &Draft{Statement: st, Says: says}, nil
 		}

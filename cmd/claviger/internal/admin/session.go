@@ -19,6 +19,7 @@ type Session struct {
 	streams *cli.Streams // for the prompts of ssh-keygen, and for warnings about journal files
 	reader  *Reader
 	keys    []string
+	dryRun  bool // see gate.Request
 
 	backupStates map[api.ID][]byte // by their hash; sent with the statement that accepts them: see api.EncodeStates
 }

@@ -41,5 +41,6 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterFirmwareCommand(s),
 		clusterAWSCommand(s),
 		clusterLeaveOnStopCommand(s),
+		clusterCloseAfterLossCommand(s),
 	)
 }

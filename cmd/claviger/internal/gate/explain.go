@@ -27,10 +27,13 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		says := registers.Describe(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
 			says = append(says,
-				"certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",
+				"tokens, certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",
 				"CONFIRM LAST: first sign the lost statements again with 'claviger repair', repeat lost writes of secrets, and open every store")
+			says = append(says, describeWhole(old)...)
 		}
 		return says
+	case govern.Reopen:
+		return append([]string{"the policy releases keys again, even to a build whose revocation was lost"}, describeWhole(old)...)
 	case govern.RetireKeys:
 		return explainRetirement(st)
 	case govern.DisableKeys:
@@ -43,6 +46,15 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 		return explainHandover(st.Handover)
 	}
 	return []string{"rejects statement " + st.Proposal.String()}
+}
+
+// describeWhole shows the document that a reopening or a confirmation vouches for, if it is known. No rule can prove that the journals
+// were complete, so the signers must compare it with what they remember.
+func describeWhole(d *govern.Document) []string {
+	if d == nil {
+		return nil
+	}
+	return append([]string{"CHECK that this is the whole policy as you want it:"}, d.Describe()...)
 }
 
 // explainRetirement describes the effect of a statement that retires key versions on their holders. A holder is a store,

@@ -23,12 +23,17 @@ import (
 type Facts struct {
 	History     *history.History // nil before a policy's first statement
 	Answers     history.Options  // the signer's decisions about lost statements
-	Unconfirmed bool             // see AwaitsConfirmation
 	LoneVoter   string           // see connect.LoneVoterWarning
 	Signers     []govern.Key     // as far as they are known
 	Now         time.Time
 	Reference   string // how a printed command names the policy
 	SameCluster string // the flags with which a printed command selects the cluster
+
+	// These decide about a reopening and a confirmation.
+	Standing
+	Journals       Journals
+	UnknownSigners int                            // the number of keys that will sign, but are not among Signers
+	LostSecrets    func() ([]history.Task, error) // see history.History.LostSecrets; it may ask the cluster
 }
 
 // Gate checks statements about one policy, as it was at one moment.
@@ -64,6 +69,9 @@ type Signer struct {
 	KeyFiles []string
 	Journals []string     // in addition to those of the key files
 	Keys     []govern.Key // if empty, they are read from the key files
+
+	// ListSecrets returns a policy's secrets, which takes a signed request. Only a confirmation needs it.
+	ListSecrets func() ([]api.SecretInfo, error)
 }
 
 // Open joins a policy with the signer's journals. p is nil if the policy is about to be created. An unusable journal
@@ -81,6 +89,11 @@ func Open(ctx context.Context, v *connect.View, p *api.Policy, by Signer) (_ *Ga
 			return nil, connect.Unreached(err)
 		}
 		unread = cmp.Or(unread, cmp.Or(facts.History.Damage...))
+		facts.Journals.Entries = map[string][]journal.Entry{}
+		for _, key := range facts.Signers {
+			facts.Journals.Entries[key.Fingerprint()] = entries
+		}
+		facts.LostSecrets = func() ([]history.Task, error) { return findLostSecrets(v, p, by, paths, facts.Answers) }
 	}
 	g, err := New(facts)
 	if err != nil {
@@ -93,13 +106,26 @@ func Open(ctx context.Context, v *connect.View, p *api.Policy, by Signer) (_ *Ga
 	return g, nil
 }
 
+// findLostSecrets reads the journals again, because Open leaves out their writes of secrets.
+func findLostSecrets(v *connect.View, p *api.Policy, by Signer, paths []string, answers history.Options) ([]history.Task, error) {
+	h, err := history.New(&v.Now, p.ID, p, journal.ReadIntact(by.Streams, paths, v.Now.ClusterID))
+	if err != nil || !h.MayLackSecrets() {
+		return nil, err
+	}
+	stored, err := by.ListSecrets()
+	if err != nil {
+		return nil, err
+	}
+	return h.LostSecrets(stored, answers), nil
+}
+
 func (f *Facts) addPolicy(ctx context.Context, v *connect.View, p *api.Policy, entries []journal.Entry) (err error) {
 	f.History, err = history.New(&v.Now, p.ID, p, entries)
 	if err != nil {
 		return err
 	}
 	f.Reference = Reference(ctx, v, p.Name, p.ID)
-	f.Unconfirmed, err = AwaitsConfirmation(ctx, v, p.ID)
+	f.Standing, err = StandingOf(ctx, v, p.ID)
 	if err != nil || f.Unconfirmed || !f.History.HasLostChanges() {
 		return err
 	}
@@ -135,6 +161,7 @@ type Request struct {
 	Statement *govern.Statement // nil if the policy needs no change
 	Source    Source
 	Preview   bool // the statement is only shown, so a waiting proposal is no reason to refuse it
+	DryRun    bool // it will not be signed at all, so neither is an unfinished repair
 
 	// A repair collects the signatures of a whole chain of statements before it sends them.
 	Chain     []history.Step
@@ -144,8 +171,9 @@ type Request struct {
 
 // Verdict is the result of a check. Ends and Warnings are complete even after a refusal.
 type Verdict struct {
-	Ends     []Ending
-	Warnings Warnings
+	Ends      []Ending
+	Warnings  Warnings
+	Completes bool // the signers give a reopening or a confirmation its last signature
 
 	refusal error
 	text    []byte
@@ -210,6 +238,7 @@ func (g *Gate) Check(r Request) *Verdict {
 	}
 	// 1. After a loss, the cluster's state is not what the approvers have decided.
 	c.checkRepaired()
+	c.checkDeclaration()
 	// 2. Nothing that was removed returns, unless somebody asks for it.
 	c.checkReturns()
 	// 3. Applying a statement ends all proposals, and one of them may be a revocation.
@@ -217,6 +246,9 @@ func (g *Gate) Check(r Request) *Verdict {
 	// 4. A signer who believes a build to be revoked must not give it new keys.
 	c.checkUnfinished()
 	c.warnOfRemainingRoles()
+	if c.DryRun {
+		c.text = nil
+	}
 	return &c.Verdict
 }
 
@@ -232,6 +264,10 @@ func (g *Gate) CheckSecret(st *govern.SecretStatement) *Verdict {
 	c.warnOfLoneVoter()
 	if !st.Delete && slices.ContainsFunc(g.lostPlan().Steps, history.Step.Revokes) { // the revoked build could read the value
 		c.refuse(g.journalAhead(g.Reference))
+	}
+	if !st.Delete && c.Closed {
+		c.refuse(refusef(CodeUnconfirmed, "%s is closed, because a recovery has lost entries, and takes no new values.\n"+
+			"Its approvers must first reopen it with 'claviger repair'", c.Reference))
 	}
 	c.warnOfWaitingReaders(!st.Delete)
 	c.checkUnfinished()
@@ -296,6 +332,10 @@ func (c *check) warnOfMissingRecords() {
 			c.Warnings.Addf(WarnJournalIncomplete, "no journal here has all that the key %s has signed, "+
 				"so a revocation that has expired or was lost may go unnoticed", key.Fingerprint())
 		}
+	}
+	if len(c.gained) > 0 && !c.Unconfirmed && c.History.IsBlindToLoss() {
+		c.Warnings.Addf(WarnHistoryIncomplete, "a recovery has lost entries, and no journal here has this policy from before it. "+
+			"Check that this restores nothing that was granted and removed in the lost entries")
 	}
 	if unknown := c.History.Unknown(); unknown > 0 && len(c.gained) > 0 {
 		c.Warnings.Addf(WarnHistoryIncomplete, "the cluster no longer stores %s, and no journal here has them. "+

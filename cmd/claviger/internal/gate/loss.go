@@ -24,11 +24,21 @@ func OpenLoss(ctx context.Context, v *connect.View, policy api.ID) (api.Loss, er
 	return reply.Loss, connect.Unreached(err)
 }
 
-// AwaitsConfirmation reports whether a recovery that lost entries keeps a policy's stores and secrets closed.
-func AwaitsConfirmation(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
+// Standing says how far the repair of a policy has come, after a recovery that lost entries.
+type Standing struct {
+	Closed         bool   // it releases nothing; see api.CloseAfterLoss
+	Unconfirmed    bool   // its secrets, certificates and tokens are withheld, and so are the stores without a newer receipt
+	ConfirmedEpoch uint64 // of its last confirmation; 0 if there was none, or if the node does not tell
+}
+
+// StandingOf asks the cluster for the standing of a policy.
+func StandingOf(ctx context.Context, v *connect.View, policy api.ID) (Standing, error) {
 	if v.Now.Epoch == 1 || v.Now.Level < state.LevelRegisters { // such a cluster has no confirmations
-		return false, nil
+		return Standing{}, nil
 	}
 	count, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + policy.String()})
-	return err == nil && !count.Confirmed, err
+	if err != nil {
+		return Standing{}, err
+	}
+	return Standing{Closed: count.Closed, Unconfirmed: !count.Confirmed, ConfirmedEpoch: count.ConfirmedEpoch}, nil
 }

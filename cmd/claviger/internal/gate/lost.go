@@ -46,6 +46,13 @@ func (c *check) checkRepaired() {
 	if c.Source == FromJournal {
 		return
 	}
+	if c.DryRun { // the differences from a file may be the only record of the lost changes
+		if c.Unconfirmed || c.JournalIsAhead() {
+			c.Warnings.Addf(WarnUnconfirmed, "%s awaits its repair, and no file is applied before that. "+
+				"A recovery may have lost the changes that the file has", c.Reference)
+		}
+		return
+	}
 	byPerson := c.Source == FromPerson
 	if c.JournalIsAhead() {
 		ahead := c.journalAhead(c.Reference)

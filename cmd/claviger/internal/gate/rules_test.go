@@ -23,6 +23,7 @@ type scenario struct {
 	policy      *api.Policy
 	journal     []journal.Entry
 	unconfirmed bool
+	vouched     map[string]bool // see Journals
 }
 
 var quorum = signerList{governtest.New(1), governtest.New(2), governtest.New(3)}
@@ -116,7 +117,9 @@ func (s *scenario) openGate() *Gate {
 	g, err := New(Facts{
 		History:     h,
 		Answers:     history.Answers(s.journal),
-		Unconfirmed: s.unconfirmed,
+		Standing:    Standing{Unconfirmed: s.unconfirmed},
+		LostSecrets: func() ([]history.Task, error) { return h.LostSecrets(nil, history.Answers(s.journal)), nil },
+		Journals:    Journals{Entries: map[string][]journal.Entry{signer.Fingerprint(): s.journal}, Vouched: s.vouched},
 		Signers:     []govern.Key{signer},
 		Now:         time.Date(2027, 1, 10, 0, 0, 0, 0, time.UTC),
 	})
@@ -187,6 +190,30 @@ func TestLostStatementsAreRepairedFirst(t *testing.T) {
 		{"a person, with nothing lost in this journal", restored, allowingBuild, FromPerson, "signed, unconfirmed"},
 		{"no restore", newScenario(t), allowingBuild, FromFile, "signed"},
 	})
+}
+
+// The signer's key does not complete a statement here, so the approvals of the others are passed in.
+func TestDeclarationsNeedTheJournalsOfTheLostPeriod(t *testing.T) {
+	t.Parallel()
+	approvals := map[string][]byte{"second": nil, "third": nil}
+	second, err := govern.ParseKey(quorum[1].Text())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []govern.Kind{govern.Reopen, govern.ConfirmRegisters} {
+		s := newScenario(t).restored()
+		isRefused := func(source Source, approvals map[string][]byte) bool {
+			_, err := s.openGate().Check(Request{Statement: s.next(govern.Statement{Kind: kind}), Source: source, Approvals: approvals}).Clearance()
+			return err != nil
+		}
+		if !isRefused(FromJournal, approvals) || isRefused(FromJournal, nil) || isRefused(FromPerson, approvals) {
+			t.Errorf("%s with one of two journals: want a refusal of exactly the last signature of a repair", kind)
+		}
+		s.vouched = map[string]bool{second.Fingerprint(): true}
+		if isRefused(FromJournal, approvals) {
+			t.Errorf("%s is refused with two journals of four approvers, of whom three must sign", kind)
+		}
+	}
 }
 
 func TestRemovedRightsReturnOnlyOnRequest(t *testing.T) {

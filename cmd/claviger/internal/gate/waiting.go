@@ -13,7 +13,7 @@ import (
 )
 
 // proposal is a statement that awaits approvals. The cluster ends it without notice when its proposer makes another one,
-// and when any statement other than a rejection or a confirmation of registers is applied.
+// and when a statement joins the history.
 type proposal struct {
 	*govern.Statement
 	hash     api.ID
@@ -87,9 +87,9 @@ func (c *check) checkWaiting() {
 			continue
 		}
 		if !c.ends(p) {
-			if c.kind == govern.ConfirmRegisters && len(lacking) > 0 {
+			if (c.kind == govern.ConfirmRegisters || c.kind == govern.Reopen) && len(lacking) > 0 {
 				c.Warnings.Addf(WarnRemovalWaiting, "the removal %s is still WAITING for approval, "+
-					"so this releases the secrets of a policy that still has: %s", p.hash, lacking[0])
+					"so this releases the keys or secrets of a policy that still has: %s", p.hash, lacking[0])
 			}
 			continue
 		}
@@ -136,10 +136,10 @@ func (c *check) ends(p proposal) bool {
 	if c.kind == govern.Reject || !c.isNext() { // a rejection ends only the proposal that it names
 		return false
 	}
-	if c.kind != govern.ConfirmRegisters {
+	if c.kind.JoinsHistory() {
 		return p.hash != hash
 	}
-	// Applying a confirmation ends nothing. But if it has to wait, it replaces its proposer's proposal like any statement.
+	// Applying a reopening or a confirmation ends nothing. But if it has to wait, it replaces its proposer's proposal like any statement.
 	hasToWait := c.Source != FromJournal && !c.completes()
 	mayBeProposer := len(c.Signers) == 0 || slices.ContainsFunc(c.Signers, p.isSignedBy)
 	return hasToWait && !c.isWaiting(hash) && mayBeProposer

@@ -54,8 +54,8 @@ func (e *RevocationWaitingError) Error() string {
 	switch e.refused {
 	case govern.Change:
 		lines = append(lines, "To combine several revocations in one proposal, run 'claviger policy revoke' with"+include)
-	case govern.ConfirmRegisters:
-		lines = append(lines, "An approver who has not signed the revocation can propose this confirmation, and you can then approve it")
+	case govern.ConfirmRegisters, govern.Reopen:
+		lines = append(lines, "An approver who has not signed the revocation can propose this statement, and you can then approve it")
 	}
 	return strings.Join(lines, "\n")
 }
@@ -72,7 +72,7 @@ func (e Ending) Describe() []string {
 // warning says what it means that a statement of the given kind drops the proposal's removal.
 func (e Ending) warning(by govern.Kind) string {
 	when := "when it is applied, or as soon as the same approver proposes it"
-	if by == govern.ConfirmRegisters {
+	if !by.JoinsHistory() {
 		when = "if the same approver proposes it"
 	}
 	warning := fmt.Sprintf("this statement DISCARDS the waiting proposal %s %s. What that proposal takes away then stays in force", e.Statement, when)

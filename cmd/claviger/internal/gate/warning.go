@@ -20,6 +20,7 @@ const (
 	WarnProposalWithdrawn = "proposal_withdrawn"
 	WarnEarlierDocument   = "earlier_document"
 	WarnUnconfirmed       = "unconfirmed"
+	WarnRemovedSigner     = "removed_signer"
 	WarnJournalAhead      = "journal_ahead"
 	WarnJournalIncomplete = "journal_incomplete"
 	WarnHistoryIncomplete = "history_incomplete"

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/history"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -37,7 +38,7 @@ type secretValue struct {
 
 // receipt records what this user has last published as a secret, because only a guest can read the value back.
 type receipt struct {
-	Version   uint64   `json:"version"`
+	history.Write
 	Hash      []byte   `json:"hash"`
 	Variables []string `json:"variables,omitempty"`
 }
@@ -50,6 +51,9 @@ type storedSecret struct {
 }
 
 func (s storedSecret) isPresent() bool { return s.Version > 0 && !s.Deleted }
+
+// isAsPublished reports whether the stored version is that of the receipt. That also holds if neither exists.
+func (s storedSecret) isAsPublished() bool { return s.receipt.Compare(s.SecretInfo) == 0 }
 
 func (p *publisher) readSecretValues() error {
 	p.values = map[string]*secretValue{}
@@ -133,10 +137,9 @@ func (p *publisher) listStoredSecrets(ctx context.Context, policyID string) (map
 			return nil, err
 		}
 		s := storedSecret{SecretInfo: info, policyID: policyID}
-		text, _ := os.ReadFile(file)
-		// A receipt counts as missing if it is damaged, or if a recovery has lost its version.
-		if json.Unmarshal(text, &s.receipt) != nil || s.receipt.Version > info.Version {
-			s.receipt = receipt{}
+		// A receipt counts as missing if a recovery has lost its write, and nobody has stored the secret since.
+		if r := readReceipt(file); r.Compare(info) <= 0 {
+			s.receipt = r
 		}
 		stored[info.Name] = s
 	}
@@ -169,7 +172,7 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 // back a password that somebody has replaced.
 func (p *publisher) checkFileIsCurrent(s storedSecret) error {
 	v := p.values[container.VariablesSecret]
-	if v == nil || s.receipt.Version == 0 || s.receipt.Version == s.Version {
+	if v == nil || s.receipt.Version == 0 || s.isAsPublished() {
 		return nil
 	}
 	hash, err := v.receiptHash(s.policyID, s.Name)
@@ -228,7 +231,7 @@ func (p *publisher) checkVariables(needed neededSecret, stored map[string]stored
 		}
 		source = given.file
 		advice = "Add a line NAME=value for each, and repeat the command"
-	case present.receipt.Version == present.Version:
+	case present.isAsPublished():
 		known = append(known, present.receipt.Variables...)
 	case present.isPresent():
 		if unknown := listMissing(needed.Variables); unknown != "" {
@@ -277,7 +280,7 @@ func (p *publisher) storeSecrets(ctx context.Context, target *deployment) error 
 		switch {
 		case bytes.Equal(hash, old.receipt.Hash): // so an old file does not undo a later 'secret put'
 			p.s.Notice(fmt.Sprintf("%s has not changed since you stored it as version %d, so the secret %s stays at version %d.", v.file, old.receipt.Version, name, old.Version))
-			if v.format == api.SecretFields && old.Version != old.receipt.Version {
+			if v.format == api.SecretFields && !old.isAsPublished() {
 				p.warnOfUnknownVariables(old, "the variables of "+v.file)
 			}
 		case state.InForce.MayWrite([][]byte{p.signer.Wire}) != nil:
@@ -311,7 +314,7 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 	if old.isPresent() {
 		says = append(says, fmt.Sprintf("it REPLACES all of version %d, also for the running guest when a service restarts", old.Version))
 	}
-	if old.isPresent() && old.receipt.Version != old.Version {
+	if old.isPresent() && !old.isAsPublished() {
 		says = append(says, "that version was stored elsewhere, so check that your file does not bring back older values")
 	}
 	if err := p.confirm(ctx, "Store the secret "+p.policy+"/"+name, says); err != nil {
@@ -326,10 +329,33 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 	for _, warning := range warnings {
 		p.warn(v.file + ": " + warning.Text)
 	}
-	if err := writeReceipt(policyID, name, receipt{version, hash, v.variables}); err != nil {
+	if err := p.recordPublished(ctx, policyID, name, version, hash); err != nil {
 		p.warn("the next run will store this secret again: " + err.Error())
 	}
 	return nil
+}
+
+// recordPublished writes the receipt for a version that this command has just stored. Only the cluster knows its epoch and time.
+func (p *publisher) recordPublished(ctx context.Context, policyID, name string, version uint64, hash []byte) error {
+	stored, err := p.listStoredSecrets(ctx, policyID)
+	if err != nil {
+		return err
+	}
+	write := history.Write{Version: version, Epoch: stored[name].Epoch, Time: stored[name].Time}
+	return writeReceipt(policyID, name, receipt{write, hash, p.values[name].variables})
+}
+
+// readReceipt returns the zero value for a missing or damaged file.
+func readReceipt(file string) (r receipt) {
+	text, _ := os.ReadFile(file)
+	info, err := os.Stat(file)
+	if err != nil || json.Unmarshal(text, &r) != nil {
+		return receipt{}
+	}
+	if r.Time.IsZero() { // releases up to 0.13.0 have recorded only the version
+		r.Time = info.ModTime()
+	}
+	return r
 }
 
 func writeReceipt(policyID, name string, r receipt) error {

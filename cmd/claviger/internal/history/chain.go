@@ -32,8 +32,7 @@ func (h *History) Link(steps []Step, now, lastDay time.Time) (err error) {
 		if err != nil {
 			return err
 		}
-		// A confirmation does not become part of the policy's history, so the next step does not follow it.
-		if s.Kind != govern.ConfirmRegisters {
+		if s.Kind.JoinsHistory() {
 			after = govern.Hash(s.Text)
 		}
 	}

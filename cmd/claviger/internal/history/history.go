@@ -239,9 +239,9 @@ func (h *History) overtakes(other, r *record) bool {
 }
 
 // wasApplied reports whether a journal claims that r became part of the policy's history, and a quorum of the document's
-// approvers supports that claim. Rejections and confirmations never become part of the history.
+// approvers supports that claim.
 func (h *History) wasApplied(r *record, document *govern.Document) bool {
-	return r.entry.Done && r.Kind != govern.Reject && r.Kind != govern.ConfirmRegisters && h.hasQuorum(r, document)
+	return r.entry.Done && r.Kind.JoinsHistory() && h.hasQuorum(r, document)
 }
 
 // hasQuorum reports whether enough of the document's approvers have signed r. It does not count approvers who have rejected
@@ -337,9 +337,11 @@ func (h *History) IsUncertainChange(id api.ID) bool {
 	return r != nil && r.Kind == govern.Change && r.selected && !r.certain
 }
 
-// HasLostChanges reports whether the journals have a change of the document that the cluster may have lost.
+// HasLostChanges reports whether the journals have a change of the document or a retirement that the cluster may have lost.
 func (h *History) HasLostChanges() bool {
-	return slices.ContainsFunc(h.records, func(r *record) bool { return r.isLost() && r.Kind == govern.Change })
+	return slices.ContainsFunc(h.records, func(r *record) bool {
+		return r.isLost() && (r.Kind == govern.Change || r.Kind == govern.RetireKeys)
+	})
 }
 
 // wasRepairedAfter reports whether a repair has ended since a statement was lost. A retirement can end one too.
@@ -347,6 +349,11 @@ func (h *History) wasRepairedAfter(lost *record) bool {
 	return slices.ContainsFunc(h.records, func(r *record) bool {
 		return r.inCluster && r.Epoch > lost.Epoch && slices.Contains(strings.Fields(r.Holders+" "+r.Gone), LostHolders)
 	})
+}
+
+// wasConfirmedAfter reports whether the approvers have confirmed the policy since a statement was lost.
+func (h *History) wasConfirmedAfter(lost *record, o Options) bool {
+	return o.Confirmed || h.wasRepairedAfter(lost)
 }
 
 // WasRecovered reports whether the cluster has had a recovery. Otherwise nothing can have been lost.

@@ -64,6 +64,9 @@ type Plan struct {
 	Questions  []Step // not part of Steps until Options.Repeat names them
 	Tasks      []Task
 	Document   *govern.Document // the document in force after Steps
+
+	// Usurped lists the statements that have granted something since the loss, with a key that the lost statements remove.
+	Usurped []Step
 }
 
 // Plan compares the history with the cluster. A statement is uncertain if it is not known to have been applied with a quorum's
@@ -133,25 +136,27 @@ type planner struct {
 	Options
 	history *History
 	intent  *intent
-	counter uint64 // the newest key version after Steps
+	counter uint64  // the newest key version after Steps
+	retired *record // the highest lost retirement, even if the approver has skipped it
 }
 
 // planWith computes a plan from the statements that are certain, or that the approver has chosen to repeat. If assumed
 // is not nil, planWith treats that one uncertain statement as if it were certain too.
 func (h *History) planWith(o Options, assumed *record) *Plan {
+	p := &planner{Plan: Plan{Document: h.inForce}, Options: o, history: h, counter: h.Policy.Counter}
 	var records []*record
 	for _, r := range h.records {
 		trusted := o.trusts(r) || r == assumed
 		if !r.isLost() || (trusted && !o.Skip[r.id]) {
 			records = append(records, r)
 		}
+		if r.Kind == govern.RetireKeys && r.isLost() && trusted && (p.retired == nil || r.Counter > p.retired.Counter) {
+			p.retired = r
+		}
 	}
-	p := &planner{
-		Plan:    Plan{Document: h.inForce},
-		Options: o,
-		history: h,
-		intent:  foldRecords(records),
-		counter: h.Policy.Counter,
+	p.intent = foldRecords(records, func(lost *record) bool { return h.wasConfirmedAfter(lost, o) })
+	for _, r := range p.intent.usurped {
+		p.Usurped = append(p.Usurped, Step{Statement: *r.Statement, ID: r.id, Before: r.base()})
 	}
 
 	// Revocations come before rotations, so that a revoked build gets no new key. Moves and disables need the rotations.
@@ -314,6 +319,8 @@ func (p *planner) restoreChange(r *record) {
 	if handoversWait && !access.SameDocument(wider, d) {
 		d = wider
 		note = noteRevokedBuilds
+	} else if len(p.Usurped) > 0 {
+		note = "this also takes back what was granted since the loss with a key that the lost changes remove"
 	} else if !access.SameDocument(d, r.Document) {
 		note = "this combines the lost changes with those that were signed after the loss"
 	}
@@ -336,7 +343,7 @@ func (p *planner) limitToRevocations(d *govern.Document) *govern.Document {
 	lost := p.intent.overtaken
 	base := p.intent.lastChange.Document
 	reason := "the policy has changed since the loss"
-	confirmed := p.Confirmed || p.history.wasRepairedAfter(p.intent.lostChange)
+	confirmed := p.history.wasConfirmedAfter(p.intent.lostChange, p.Options)
 	switch {
 	case confirmed && len(access.Of(d).Beyond(access.Of(p.Document))) > 0:
 		lost = cmp.Or(lost, p.intent.lostChange)
@@ -464,7 +471,8 @@ func (p *planner) knowsAllHolders() bool {
 	return p.Usage != nil && p.Usage.MoreHolders == 0 && p.findHolder(LostHolders) == nil
 }
 
-// restoreDisabling repeats a lost enable and a lost disable, as far as they are needed to reach the intended state.
+// restoreDisabling repeats a lost enable and a lost disable, as far as they are needed to reach the intended state. It
+// also disables the versions of a lost retirement, which cannot be repeated before the confirmation.
 func (p *planner) restoreDisabling() {
 	in := p.intent
 	disabled := p.history.Policy.Disabled // the last disabled version
@@ -472,13 +480,39 @@ func (p *planner) restoreDisabling() {
 	if in.disable != nil {
 		wanted = min(in.disable.Counter, p.counter-1) // the newest version cannot be disabled
 	}
-	if in.enable.isLost() && wanted < disabled {
+	retired := p.lostRetiredVersion()
+	if in.enable.isLost() && max(wanted, retired) < disabled {
 		p.addStep(in.enable, govern.Statement{Kind: govern.EnableKeys}, "")
 		disabled = 0
 	}
-	if in.disable.isLost() && wanted > max(disabled, p.history.Policy.Retired) {
+	withheld := max(disabled, p.history.Policy.Retired)
+	wasUndone := in.disable.isLost() || slices.ContainsFunc(p.Usurped, func(s Step) bool { return s.Kind == govern.EnableKeys })
+	if wasUndone && wanted > withheld {
 		p.addStep(in.disable, govern.Statement{Kind: govern.DisableKeys, Counter: wanted}, "")
+		withheld = wanted
 	}
+	if retired > withheld { // it repeats no statement, so skipping the retirement does not skip it
+		p.Steps = append(p.Steps, Step{
+			Statement: govern.Statement{Kind: govern.DisableKeys, Counter: retired},
+			Before:    p.Document,
+			Note:      "their retirement was lost; this withholds them, whether or not you repeat it",
+		})
+	}
+}
+
+// lostRetiredVersion returns the last version that a lost retirement has withheld, or 0 if the approvers have since decided
+// to use those versions again.
+func (p *planner) lostRetiredVersion() uint64 {
+	r, enable := p.retired, p.intent.enable
+	if r == nil {
+		return 0
+	}
+	wasEnabled := enable != nil && enable.Epoch > r.Epoch
+	wasGivenUp := p.Skip[r.id] && p.history.wasConfirmedAfter(r, p.Options)
+	if wasEnabled || wasGivenUp {
+		return 0
+	}
+	return min(r.Counter, p.counter-1)
 }
 
 // restoreRetirement asks about a lost retirement, or plans it if the approver has chosen to repeat it.

@@ -209,7 +209,7 @@ func (h *History) IsFromFile(id api.ID) bool {
 func (h *History) LostEntries() (entries []journal.Entry) {
 	for _, r := range h.inOrderOfEffect() {
 		subject := h.byID[cmp.Or(r.Proposal, r.id)]
-		if !subject.isLost() || !subject.selected || r.Kind == govern.Create || r.Kind == govern.ConfirmRegisters {
+		if !subject.isLost() || !subject.selected || r.Kind == govern.Create || r.Kind == govern.ConfirmRegisters || r.Kind == govern.Reopen {
 			continue
 		}
 		e := journal.Entry{

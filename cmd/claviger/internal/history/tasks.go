@@ -12,124 +12,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// secretWrite is a statement that puts or deletes a secret, with its journal entry.
-type secretWrite struct {
-	statement govern.SecretStatement
-	entry     journal.Entry
-}
-
-// LostSecrets returns a task for each secret whose last write the cluster has lost, given the secrets that the cluster stores.
-// It adds invalid entries to h.Damage.
-func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
-	current := map[string]api.SecretInfo{}
-	for _, info := range stored {
-		current[info.Name] = info
-	}
-	last := h.lastSecretWrites(current)
-	for _, name := range sortedKeys(last) {
-		write := last[name]
-		if err := h.checkWriter(write.entry); err != nil {
-			h.Damage = append(h.Damage, err)
-			continue
-		}
-		if write.isCoveredBy(current[name]) {
-			continue
-		}
-
-		tasks = append(tasks, write.asTask(h.Policy.Name, name))
-	}
-	return tasks
-}
-
-// asTask returns the task of repeating w.
-func (w secretWrite) asTask(policy, name string) Task {
-	says := fmt.Sprintf("the cluster lacks version %d of the secret %s, signed on %s", w.statement.Version, name, w.entry.Time.Format(time.DateOnly))
-	task := Task{ID: govern.Hash([]byte(w.entry.Secret)), Kind: "secret", Name: name, Says: []string{says}}
-	if w.statement.Delete {
-		task.Command = []string{"secret", "delete", policy + "/" + name}
-		return task
-	}
-	task.Says = append(task.Says, "a journal has no values, so replace FILE with a file that has this one, or with - for standard input")
-	task.Command = []string{"secret", "put", policy + "/" + name}
-	task.UserFlags = []string{"--raw", "--file", "FILE"} // without --raw, a file named X.env would become fields
-	if w.statement.Format == api.SecretFields {
-		task.UserFlags = []string{"--env-file", "FILE"}
-	}
-	return task
-}
-
-// lastSecretWrites returns the last write of each of the policy's secrets that the cluster may have applied, by name.
-func (h *History) lastSecretWrites(current map[string]api.SecretInfo) map[string]secretWrite {
-	refused := map[string]bool{}
-	for _, e := range h.entries {
-		refused[e.Secret] = e.Refused
-	}
-
-	last := map[string]secretWrite{}
-	for _, e := range h.entries {
-		st, err := govern.ParseSecret([]byte(e.Secret))
-		if err != nil || st.Policy != h.Policy.ID || refused[e.Secret] {
-			continue
-		}
-		// A write of the current epoch cannot have been lost. If the cluster does not have it, it was never applied.
-		if st.Epoch >= h.cluster.Epoch && st.Version > current[st.Secret].Version {
-			continue
-		}
-		old := last[st.Secret].statement
-		if st.Epoch > old.Epoch || (st.Epoch == old.Epoch && st.Version > old.Version) {
-			last[st.Secret] = secretWrite{statement: *st, entry: e}
-		}
-	}
-	return last
-}
-
-// isCoveredBy reports whether the stored secret already reflects this write or a later one.
-func (w secretWrite) isCoveredBy(stored api.SecretInfo) bool {
-	// A repeated write can have a lower version than the lost one, so compare the times too.
-	if stored.Version >= w.statement.Version || stored.Time.After(w.entry.Time) {
-		return true
-	}
-	isAbsent := stored.Deleted || stored.Version == 0
-	return w.statement.Delete && isAbsent
-}
-
-// checkWriter verifies that an entry's secret statement was signed by a key that was allowed to write secrets.
-func (h *History) checkWriter(e journal.Entry) error {
-	signers, err := e.Signers()
-	if err != nil {
-		return err
-	}
-	if !slices.ContainsFunc(signers, h.wasWriter) {
-		return fmt.Errorf("%s is not signed by a writer of %s", e.Origin, h.Policy.Name)
-	}
-	return nil
-}
-
-// wasWriter reports whether any document in the history lists the key as an approver or a writer.
-func (h *History) wasWriter(key govern.Key) bool {
-	return slices.ContainsFunc(h.records, func(r *record) bool {
-		d := cmp.Or(r.Document, h.inForce)
-		_, isApprover := d.Approvers.Find(key.Wire)
-		return isApprover || d.IsWriter(key.Wire)
-	})
-}
-
-// RecentWriters returns the keys that may have written secrets in the lost entries, possibly with duplicates. These are the
-// writers of the last document that survived the recovery, and of all later ones. A writer who has since been removed counts too.
-func (h *History) RecentWriters() (keys []string) {
-	for _, r := range h.records {
-		if r.Document == nil {
-			continue
-		}
-		survivedRecovery := r.inCluster && r.Epoch < h.cluster.Epoch
-		if survivedRecovery {
-			keys = nil
-		}
-		keys = append(keys, r.Document.Writers...)
-	}
-	return keys
-}
-
 // operatorRecord is a verified statement of the operators.
 type operatorRecord struct {
 	*api.AdminStatement
@@ -191,6 +73,12 @@ func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []jour
 // isLost reports whether the cluster's history does not contain r.
 func (h *operatorHistory) isLost(r operatorRecord) bool {
 	if r.Sequence > h.cluster.AdminSequence {
+		return true
+	}
+	lacksIt := func(l api.LossyRecovery) bool {
+		return l.NextSequence > 0 && r.Epoch < l.Epoch && r.Sequence >= l.NextSequence
+	}
+	if slices.ContainsFunc(h.cluster.Losses, lacksIt) {
 		return true
 	}
 	recoveredFromOlderState := slices.ContainsFunc(h.recoveries, func(st *api.RecoveryStatement) bool {
@@ -284,6 +172,8 @@ func (r operatorRecord) settingName() string {
 		return "whether AWS evidence is accepted"
 	case *api.LeaveOnStop:
 		return "whether a stopping node gives up its vote"
+	case *api.CloseAfterLoss:
+		return "whether policies stay closed after a loss"
 	}
 	return ""
 }

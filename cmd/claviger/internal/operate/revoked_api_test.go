@@ -25,7 +25,8 @@ var adminAPIColumn = undoScenario{
 	impossible: map[string]string{
 		rowSecret:        "the server keeps no request for a secret that it could send again",
 		rowManagementKey: hasNoRoute, rowMember: hasNoRoute, rowDomain: hasNoRoute, rowAWS: hasNoRoute, rowLeaveOnStop: hasNoRoute,
-		rowNodeBuild: hasNoRoute, rowOperator: hasNoRoute, rowShareKey: hasNoRoute,
+		rowCloseAfterLoss: hasNoRoute,
+		rowNodeBuild:      hasNoRoute, rowOperator: hasNoRoute, rowShareKey: hasNoRoute,
 	},
 }
 

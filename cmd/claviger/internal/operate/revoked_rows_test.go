@@ -18,20 +18,21 @@ import (
 
 // The names of the rows of TestRevokedStaysRevoked. revoked_table_test.go explains the table.
 const (
-	rowBuild         = "a build"
-	rowApprover      = "an approver"
-	rowWriter        = "a writer"
-	rowSecret        = "a secret's value"
-	rowRetired       = "a retired key version"
-	rowDisabled      = "a disabled key version"
-	rowManagementKey = "a management key"
-	rowMember        = "a team member"
-	rowDomain        = "a team's domain"
-	rowAWS           = "AWS evidence"
-	rowLeaveOnStop   = "leave-on-stop"
-	rowNodeBuild     = "a node build"
-	rowOperator      = "an operator"
-	rowShareKey      = "a share key"
+	rowBuild          = "a build"
+	rowApprover       = "an approver"
+	rowWriter         = "a writer"
+	rowSecret         = "a secret's value"
+	rowRetired        = "a retired key version"
+	rowDisabled       = "a disabled key version"
+	rowManagementKey  = "a management key"
+	rowMember         = "a team member"
+	rowDomain         = "a team's domain"
+	rowAWS            = "AWS evidence"
+	rowLeaveOnStop    = "leave-on-stop"
+	rowCloseAfterLoss = "close-after-loss"
+	rowNodeBuild      = "a node build"
+	rowOperator       = "an operator"
+	rowShareKey       = "a share key"
 )
 
 // Each site is a separate cluster for a group of rows. Only policySite has a policy.
@@ -130,6 +131,15 @@ var revocables = []revocable{
 		},
 	},
 	{
+		name: rowCloseAfterLoss, kinds: []string{api.AdminCloseAfterLoss}, site: clusterSite, signers: twoOperators,
+		removal: func(*revokedSite) string { return "cluster close-after-loss --off" },
+		inForce: func(s *revokedSite) bool {
+			var status api.Cluster
+			s.runJSON(&status, "cluster status")
+			return status.CloseAfterLoss
+		},
+	},
+	{
 		name: rowNodeBuild, kinds: []string{api.AdminNodePolicy}, site: clusterSite, signers: twoOperators,
 		removal: func(s *revokedSite) string {
 			s.editSpec(func(spec *clusterspec.Spec) { spec.Image.Constraints = spec.Genesis.NodePolicy })
@@ -166,6 +176,7 @@ var kindsWithoutRow = map[string]string{
 	string(govern.MoveHolders):      "records which version some data needs, and changes nobody's access",
 	string(govern.SettleHandover):   "accepts a key, or ends an offer, which was never in force",
 	string(govern.ConfirmRegisters): "releases what a recovery has withheld; the columns about a repair sign it",
+	string(govern.Reopen):           "releases what a recovery has withheld; the columns about a repair sign it",
 	string(govern.Read):             "is never applied",
 	string(govern.ReadAudit):        "is never applied",
 	api.AdminTicket:                 "only grants",

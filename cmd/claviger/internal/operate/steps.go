@@ -115,11 +115,16 @@ func (m *machine) checkServing(ctx context.Context) error {
 // awaitReady waits until a machine is ready. If a node needs a join ticket, awaitReady has the operators sign one for the
 // process that it has attested at the node's address.
 func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) error {
+	namedRepair := false
 	for {
 		var ticket *api.WaitingNode
 		err := p.pollUntilTimeout(ctx, func() error {
 			m := p.inspectMachine(ctx, described, manageapi.Admin)
 			reason := m.checkServing(ctx)
+			if reason != nil && m.Functions && !namedRepair && p.view.ClosedPolicies > 0 {
+				p.printProgress("      waiting up to %s. If the policy of %s is closed, its approvers must first run 'claviger repair'", p.Timeout, m)
+				namedRepair = true
+			}
 			if reason == nil || m.Functions || p.checkCode(m, p.allowedConstraints()) != nil {
 				return reason
 			}

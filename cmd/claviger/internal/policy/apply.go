@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -36,6 +37,8 @@ difference. Every approver runs the same command in their own checkout, and thei
 It refuses a file that would restore a removed build, approver or writer, as an outdated checkout does. To restore one on
 purpose, use 'claviger policy propose'. A policy without a file stays as it is. If a file equals the policy again, the
 command withdraws a grant that only this key has proposed with it.
+
+While a policy awaits its repair after a recovery, its file is refused. --dry-run then shows the differences, which may be lost changes.
 
 Exit codes: 0 if every file is in force, 4 if changes are planned or waiting, 1 if something was refused or failed, and 2 if a
 flag or a file is invalid, in which case nothing is signed.`,
@@ -76,6 +79,7 @@ func (f *applyFlags) applyFolder(ctx context.Context, s *cli.Streams, dir string
 		return err
 	}
 	f.options.Sign = f.Signs() && !f.dryRun
+	f.options.DryRun = f.dryRun
 	outcomes, err := f.newSession().Apply(ctx, folder.documents, f.options)
 	if err != nil {
 		return err
@@ -126,7 +130,7 @@ func (r *applyReport) add(path, name string, outcome admin.Outcome) {
 		r.Exit = cli.ExitFailed
 	} else {
 		file.State = outcome.Plan.State
-		if !file.IsDone() || file.Unconfirmed {
+		if !file.IsDone() || file.Unconfirmed || len(file.Warnings.Only(gate.WarnUnconfirmed)) > 0 {
 			r.Exit = cmp.Or(r.Exit, exitPending)
 		}
 	}
@@ -182,6 +186,6 @@ func (f *applyFlags) writeFile(w io.Writer, file fileReport) {
 		table.Add("state", "%s", file.State)
 	}
 	if file.Unconfirmed {
-		fmt.Fprintln(w, confirmationAdvice(file.Reference, ApproverOfDev(&f.cluster, file.Name), f.cluster.SameCluster()))
+		fmt.Fprintln(w, confirmationAdvice(file.Plan, ApproverOfDev(&f.cluster, file.Name), f.cluster.SameCluster()))
 	}
 }

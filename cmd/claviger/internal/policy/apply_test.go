@@ -22,10 +22,15 @@ func TestApplyCollectsSignaturesAndSignsOnce(t *testing.T) {
 		s.expectExit(4, applyFolder+" --key alice"+s.expiresIn(3), "waiting for 1 more approval")
 		before := s.readFile("alice.journal")
 		s.expectExit(4, applyFolder+" --key alice", "1 waiting")
-		s.expectExit(0, applyFolder+" --key bob --key mallory", "1 applied")
-		s.expectExit(0, applyFolder+" --key alice", "1 unchanged")
 		if s.readFile("alice.journal") != before {
 			s.t.Error("a repeated apply has signed something")
+		}
+		s.expectExit(0, applyFolder+" --key bob --key mallory", "1 applied")
+		for range 2 { // the journal learns once that the statement was applied
+			s.expectExit(0, applyFolder+" --key alice", "1 unchanged")
+			if added := strings.TrimPrefix(s.readFile("alice.journal"), before); strings.Count(added, "\n") != 1 {
+				s.t.Errorf("an apply without a change has added to the journal: %q, want one line", added)
+			}
 		}
 		s.failOnError(s.obtainKey("next"))
 	})
@@ -132,6 +137,8 @@ func TestApplyWaitsForTheRepair(t *testing.T) {
 			s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
 		})
 		s.expectExit(1, applyFolder+" --json", `"reason":"unconfirmed"`, `"reason":"not_found"`)
+		s.writePolicy("shop", "new")
+		s.expectExit(1, applyFolder+" --dry-run --key alice", "revokes", "awaits its repair", "1 planned")
 		for _, file := range s.runApply(1, "--create --key alice").Policies {
 			if file.Reason != admin.CodeJournalAhead {
 				s.t.Errorf("%s: reason = %q, want journal_ahead", file.Name, file.Reason)

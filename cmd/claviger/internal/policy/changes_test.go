@@ -32,7 +32,8 @@ func TestConfirmingAgainSignsNothing(t *testing.T) {
 		const confirm = "policy registers acme/shop --confirm --json" + bothKeys
 		s.expectExit(0, confirm, `"state":"unchanged"`)
 		s.loseChanges(func() {})
-		s.expectExit(0, confirm, `"state":"applied"`)
+		s.expectExit(0, confirm, `"state":"applied"`, `"kind":"reopen"`, "only REOPENS")
+		s.expectExit(0, confirm, `"state":"applied"`, `"kind":"confirm-registers"`)
 		s.expectExit(0, confirm, `"state":"unchanged"`)
 	})
 }

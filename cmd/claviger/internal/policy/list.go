@@ -22,7 +22,7 @@ is your SSH key, which signs the read request.
 
 --waiting lists what awaits your signature: proposals that you have neither signed nor rejected, and repairs after a
 recovery. It exits with code 4 if there is any. --signer lists the roles of a public key, or with --waiting, what
-awaits that key.`,
+awaits that key. Both also save the policies' histories in your journal, so a daily run prepares you for a repair.`,
 		Example: `  claviger policy list acme --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger policy list acme --waiting --key ~/.ssh/id_ed25519
   claviger policy list acme --signer dave.pub --key ~/.ssh/id_ed25519`,
@@ -60,6 +60,9 @@ func writePolicies(w io.Writer, list []admin.ListedPolicy) {
 		waiting := ""
 		if p.Open > 0 {
 			waiting = fmt.Sprintf(", %d WAITING for approvals", p.Open)
+		}
+		if p.Closed {
+			waiting += ", CLOSED"
 		}
 		if p.Unconfirmed {
 			waiting += ", UNCONFIRMED after a recovery"

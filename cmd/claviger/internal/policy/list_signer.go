@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -95,7 +96,7 @@ func (r *signerReport) readTeam(ctx context.Context, reader *admin.Reader, ownKe
 			r.Incomplete = "--key is no member of the team, so it sees only the policies that it approves"
 		}
 		for _, line := range lines {
-			if err := r.readPolicy(ctx, v, line.ID, reader.Cluster.SameCluster()); err != nil {
+			if err := r.readPolicy(ctx, v, reader, line.ID); err != nil {
 				return fmt.Errorf("%s: %w", line.Name, err)
 			}
 		}
@@ -103,11 +104,12 @@ func (r *signerReport) readTeam(ctx context.Context, reader *admin.Reader, ownKe
 	})
 }
 
-func (r *signerReport) readPolicy(ctx context.Context, v *connect.View, id api.ID, sameCluster string) error {
+func (r *signerReport) readPolicy(ctx context.Context, v *connect.View, reader *admin.Reader, id api.ID) error {
 	p, events, err := admin.Inspect(ctx, v, id.String())
 	if err != nil {
 		return connect.Unreached(err)
 	}
+	journal.SaveHistory(reader.Streams, journal.Paths(reader.Key), journal.At(&v.Now, v.Target.Now()), &v.Now, &p)
 	d := govern.InForce(events)
 	if d.IsWriter(r.key.Wire) {
 		r.Roles = append(r.Roles, signerRole{p.Name, "writer", "changes secrets alone"})
@@ -126,7 +128,7 @@ func (r *signerReport) readPolicy(ctx context.Context, v *connect.View, id api.I
 	if err != nil {
 		return err
 	}
-	r.addWaiting(life, loss != api.Loss{}, sameCluster+" --key …")
+	r.addWaiting(life, loss != api.Loss{}, reader.Cluster.SameCluster()+" --key …")
 	return nil
 }
 

@@ -30,6 +30,7 @@ func Command(s *cli.Streams) *cobra.Command {
 		policyApproveCommand(s),
 		policyRejectCommand(s),
 		policySubmitCommand(s),
+		policyReopenCommand(s),
 		policyRegistersCommand(s),
 	)
 }

@@ -25,7 +25,8 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 		Long: registers.WhatConfirming + `
 
 --confirm without --name also unblocks the policy's secrets and certificates, so do it last. First run
-'claviger repair', store any lost secrets again, and start every app and function host.
+'claviger repair', store any lost secrets again, and start every app and function host. If the policy is still
+closed, the command only reopens it.
 
 Confirming needs as many approvers as a policy change.` + HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json

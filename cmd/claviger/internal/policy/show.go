@@ -107,6 +107,9 @@ func writeLife(w io.Writer, l *admin.Life, history bool) {
 	if l.Unconfirmed {
 		table.Add("UNCONFIRMED", "%s", admin.UnconfirmedCaution(l.Name))
 	}
+	if l.Closed {
+		table.Add("CLOSED", admin.ClosedCaution)
+	}
 	unavailable := formatUpTo("retired", l.Retired) + formatUpTo("DISABLED", l.Disabled)
 	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, unavailable, l.Constraint)
 	table.List("says", l.Says)

@@ -168,13 +168,16 @@ func (v *submission) nextAction(key, sameCluster string) string {
 	case v.Done && v.Kind == string(govern.Create):
 		text := "The policy exists. Keys are bound to it by the constraint POLICY:" + v.Policy
 		if v.Unconfirmed {
-			text += "\n\n" + confirmationAdvice(v.Reference, key, sameCluster)
+			text += "\n\n" + confirmationAdvice(v.Plan, key, sameCluster)
 		}
 		return text
 	case v.Done && v.Kind == string(govern.Reject) && v.RejectedStillWaits():
 		return "Your rejection is recorded. The proposal is STILL WAITING, because enough other approvers can sign it."
 	case v.Done && v.Kind == string(govern.Reject):
 		return "The proposal has been discarded, and the policy is unchanged."
+	case v.Done && v.Kind == string(govern.Reopen):
+		return fmt.Sprintf("The policy is open, but NOT confirmed. Start its workloads, store any lost secrets again, and only then run:\n"+
+			"  claviger policy registers %s --confirm%s --key %s", v.Reference, sameCluster, key)
 	case v.Done:
 		return "The change has been applied."
 	case len(v.Signed) > 0 && v.Parsed.AcceptsMany():
@@ -189,7 +192,7 @@ func (v *submission) nextAction(key, sameCluster string) string {
 			backupFlag = " --accept-all BACKUP"
 		}
 		signCommand := fmt.Sprintf("ssh-keygen -Y sign -n %s -f KEY %s", govern.Namespace, file)
-		submitCommand := fmt.Sprintf("claviger policy submit %s %s.sig", file, file) + backupFlag + sameCluster
+		submitCommand := fmt.Sprintf("claviger policy submit %s %s.sig --journal KEY.journal", file, file) + backupFlag + sameCluster
 		return "Nothing was signed, so nothing has changed. Sign the file with\n  " + signCommand + "\nand send it with\n  " + submitCommand
 	}
 	// If key is only the placeholder "…", the sentence ends after "--key".
@@ -220,9 +223,15 @@ func ApproverOfDev(f *connect.Flags, policy string) string {
 
 // confirmationAdvice tells the creator of an unconfirmed policy how to make it usable. A policy that is really new has no lost
 // statements, so its approvers need none of the journals that 'claviger repair --confirm' asks for.
-func confirmationAdvice(policy, key, sameCluster string) string {
-	return fmt.Sprintf(`Its stores, secrets and certificates are blocked, because the cluster cannot tell it from a policy that a recovery has lost.
+func confirmationAdvice(p *admin.Plan, key, sameCluster string) string {
+	effect := "Its stores, secrets, certificates and tokens are blocked"
+	reopen := ""
+	if p.Closed {
+		effect = "It is closed"
+		reopen = fmt.Sprintf("\n  claviger policy reopen %s%s --key %s", p.Reference, sameCluster, key)
+	}
+	return fmt.Sprintf(`%[4]s, because the cluster cannot tell it from a policy that a recovery has lost.
 If it existed before, its approvers must run 'claviger repair %[1]s%[2]s --key %[3]s'.
-If the policy did not exist before the recovery, they confirm it now:
-  claviger policy registers %[1]s --confirm%[2]s --key %[3]s`, policy, sameCluster, key)
+If the policy did not exist before the recovery, they confirm it now:%[5]s
+  claviger policy registers %[1]s --confirm%[2]s --key %[3]s`, p.Reference, sameCluster, key, effect, reopen)
 }

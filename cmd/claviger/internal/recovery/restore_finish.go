@@ -54,8 +54,12 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 	if err := r.recordEpoch(ctx, statement.Epoch); err != nil {
 		return err
 	}
+	now, err := r.readCluster(ctx, statement.Epoch)
+	if err != nil {
+		return err
+	}
 	fmt.Fprintf(r.progressWriter(), "Epoch %d is open.\n", statement.Epoch)
-	r.adviseRepair(r.progressWriter(), statement) // the epoch serves now, even if the remaining steps fail or wait
+	r.adviseRepair(r.progressWriter(), statement, now.CloseAfterLoss) // the epoch serves now, even if the remaining steps fail or wait
 	r.awaitRejoining(ctx)
 
 	snapshotFile, waits, err := r.apply(ctx, Apply{
@@ -82,7 +86,7 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 		LostEntries: statement.AcceptsEntries(),
 		Snapshot:    snapshotFile,
 	}
-	return r.Streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement) })
+	return r.Streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement, now.CloseAfterLoss) })
 }
 
 // recordEpoch waits until the new epoch answers, and then records it in the cluster folder. From then on, neither the
@@ -161,7 +165,7 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 }
 
 // adviseRepair prints the first commands of the repair, if entries were lost.
-func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
+func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement, closesPolicies bool) {
 	if !statement.AcceptsEntries() {
 		return
 	}
@@ -169,9 +173,14 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 	for _, name := range slices.Concat(journal.Paths(r.operatorKeys...), r.journals) {
 		command += " --journal " + remedy.Path(name)
 	}
-	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
-		"A build whose revocation was lost can obtain keys until then, so repair at once.\n"+
-		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.SameCluster())
+	fmt.Fprintln(w, "\nThe cluster may have forgotten policies, revocations and rotations.")
+	if closesPolicies {
+		fmt.Fprintln(w, "Every policy is CLOSED, and its workloads wait, until its approvers have repaired it.")
+	} else {
+		fmt.Fprintln(w, "WARNING: the restored state does not close policies after a loss, so a build whose revocation was lost can obtain keys now.\n"+
+			"Repair at once. If the nodes have release 0.14.0 or later, 'claviger cluster close-after-loss --on' closes the policies until then.")
+	}
+	fmt.Fprintf(w, "See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.SameCluster())
 	fmt.Fprintf(w, "Only if the node policy had changed since the restored state: programs that were built since may refuse the\n"+
 		"nodes until the operators have repeated their lost statements, and have signed the node policy again:\n\n"+
 		"  claviger cluster policy --renew --key OPERATOR_KEY --out renew.json%s\n\n", r.SameCluster())
@@ -179,11 +188,14 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 		r.SameCluster())
 }
 
-func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
+func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement, closesPolicies bool) {
 	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n",
 		statement.Epoch)
 	fmt.Fprintln(w, proposalsHaveEnded)
-	r.adviseRepair(w, statement)
+	r.adviseRepair(w, statement, closesPolicies)
+	if !closesPolicies && !statement.AcceptsEntries() {
+		fmt.Fprintln(w, "If a later restore loses a revocation, the revoked build obtains keys. To prevent that, see 'claviger cluster close-after-loss --help'.")
+	}
 	if r.record.FormerOperators {
 		fmt.Fprintln(w, "WARNING: the former operators and their shares are in force again, and can open every root secret so far. Replace them again now.")
 	} else if r.haveSharesChanged() {

@@ -23,6 +23,7 @@ func (s *testCluster) readRegister(constraint string) error {
 // adviceForUnconfirmed reads an unconfirmed register of the policy, and returns the command from the error that begins with words.
 func (s *testCluster) adviceForUnconfirmed(words string) string {
 	s.t.Helper()
+	s.mustRun("cluster close-after-loss --off --key operator") // a closed policy answers no request
 	err := s.readRegister(s.policyConstraint())
 	if !errors.Is(err, persist.ErrUnconfirmed) {
 		s.t.Fatalf("read a register: %v, want ErrUnconfirmed", err)

@@ -152,7 +152,7 @@ func (r *policyRepair) checkUnopenedStores() error {
 		return nil
 	}
 	return fmt.Errorf("it was not confirmed, because %s.\nIf all its workloads have started, read the warning above, and confirm this policy alone:\n  %s",
-		r.report.unopened.Summary(), r.confirmAloneCommand())
+		r.report.unopened.Summary(), r.aloneCommand("--confirm"))
 }
 
 func (r *policyRepair) readHistory(ctx context.Context, v *connect.View) error {
@@ -193,7 +193,7 @@ func (r *policyRepair) checkWithoutJournal(ctx context.Context) error {
 	}
 	if r.report.Unconfirmed || r.report.AwaitsAllStarted {
 		return errors.New("it needs a repair, but no journal has a statement of it.\n" +
-			"Let an approver begin who has signed for it, or add its creator's journal with --journal")
+			"Let an approver begin who has signed for it, or add its creator's journal with --journal. " + adviceWithoutJournals)
 	}
 	r.leftOut = true
 	return nil

@@ -30,6 +30,7 @@ type stage int
 
 const (
 	needsSignatures stage = iota
+	needsReopening
 	needsItemsBeforeConfirmation
 	needsConfirmation
 	needsItems
@@ -39,6 +40,7 @@ const (
 
 var stageTexts = [...]string{
 	needsSignatures:              "awaits signatures",
+	needsReopening:               "is CLOSED",
 	needsItemsBeforeConfirmation: "has open items, and awaits --confirm",
 	needsConfirmation:            "awaits --confirm",
 	needsItems:                   "has open items",
@@ -51,6 +53,8 @@ func (r *report) currentStage() stage {
 	switch {
 	case r.appliedSteps() < len(r.Steps):
 		return needsSignatures
+	case r.Closed:
+		return needsReopening
 	case r.Unconfirmed && hasItems:
 		return needsItemsBeforeConfirmation
 	case r.Unconfirmed:

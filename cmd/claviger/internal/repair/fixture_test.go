@@ -197,7 +197,9 @@ func (s *testCluster) mustGetKey(build string, counter uint64) string {
 func (s *testCluster) requestKey(build string, counter uint64) string {
 	c := s.workloadClient(build)
 	defer c.Close()
-	k, _, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: s.policyConstraint(), Name: "db", Purpose: "raw/32", Version: api.Version{Generation: 1, Counter: counter}})
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second) // a client waits for a closed policy
+	defer cancel()
+	k, _, err := c.Key(ctx, api.KeyRequest{Constraint: s.policyConstraint(), Name: "db", Purpose: "raw/32", Version: api.Version{Generation: 1, Counter: counter}})
 	if err != nil {
 		return ""
 	}

@@ -15,22 +15,35 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// passGate checks each step, and puts it into the report. It returns the steps before the first one that would undo a
-// removal, and adds a task for that decision. Other refusals stop the command when it is about to sign.
-func (c *command) passGate(h *history.History, steps []history.Step) ([]history.Step, error) {
-	g, err := gate.New(gate.Facts{
-		History:     h,
-		Answers:     c.options,
-		LoneVoter:   connect.LoneVoterWarning(&c.clusterState),
-		Signers:     gate.PublicKeys(c.keys...),
-		Now:         c.cluster.Now(),
-		Reference:   c.report.reference(),
-		SameCluster: c.cluster.SameCluster(),
-	})
-	if err != nil {
+// openGate gives the gate all that this run has read.
+func (c *command) openGate(h *history.History) (*gate.Gate, error) {
+	signers := gate.PublicKeys(c.keys...)
+	facts := gate.Facts{
+		History:        h,
+		Answers:        c.options,
+		LoneVoter:      connect.LoneVoterWarning(&c.clusterState),
+		Signers:        signers,
+		Now:            c.cluster.Now(),
+		Reference:      c.report.reference(),
+		SameCluster:    c.cluster.SameCluster(),
+		Standing:       c.standing,
+		UnknownSigners: len(c.keys) - len(signers),
+		LostSecrets:    func() ([]history.Task, error) { return c.lostSecrets, nil },
+	}
+	if err := c.attributeJournals(&facts); err != nil {
 		return nil, err
 	}
+	return gate.New(facts)
+}
+
+// passGate checks each step, and puts it into the report. It returns the steps before the first one that would undo a
+// removal, and adds a task for that decision. Other refusals stop the command when it is about to sign.
+func (c *command) passGate(g *gate.Gate, steps []history.Step) []history.Step {
 	steps, verdicts := c.checkChain(g, steps)
+	if last := len(steps) - 1; last >= 0 && steps[last].Kind == govern.Reopen && c.postponesReopening(steps, verdicts[last]) {
+		steps = steps[:last]
+		verdicts = verdicts[:last]
+	}
 	for i, verdict := range verdicts {
 		described := describeSteps(steps[i : i+1])[0]
 		described.Ends = verdict.Ends
@@ -38,7 +51,28 @@ func (c *command) passGate(h *history.History, steps []history.Step) ([]history.
 		c.report.Warnings.Add(verdict.Warnings...)
 		c.verdicts = append(c.verdicts, verdict)
 	}
-	return steps, nil
+	return steps
+}
+
+// postponesReopening reports whether the last step would make a run fail that has not asked for it. The lost statements must not
+// wait for more journals or signers than they need themselves.
+func (c *command) postponesReopening(steps []history.Step, verdict *gate.Verdict) bool {
+	if c.confirm {
+		return false
+	}
+	if _, err := verdict.Clearance(); lacksJournals(err) {
+		return true
+	}
+	if !c.shouldSign() || verdict.Completes {
+		return false
+	}
+	signsNothing := len(steps) == 1 && !mayApprove(c.readPublicKeys(), &history.Plan{Document: steps[0].Before})
+	return c.out == "" || signsNothing
+}
+
+func lacksJournals(err error) bool {
+	_, lacks := errors.AsType[*gate.TooFewJournalsError](err)
+	return lacks
 }
 
 // checkChain returns the steps that pass the gate, with their verdicts. A chain counts by its result, so the steps before
@@ -129,14 +163,18 @@ var errNoApprover = errors.New("your key is not an approver")
 // explainWhoMustSign is for a key that only a lost change makes an approver. Its journal may be the only one with that change.
 func (c *command) explainWhoMustSign(policy string, steps []history.Step) error {
 	approvers := steps[slices.IndexFunc(steps, func(s history.Step) bool { return s.Missing() > 0 })].Before.Approvers
-	cover, err := newCoverage(&approvers, nil)
-	if err != nil {
-		return err
+	var names []string
+	for _, text := range approvers.Keys {
+		key, err := govern.ParseKey(text)
+		if err != nil {
+			return err
+		}
+		names = append(names, cmp.Or(key.Comment, key.Fingerprint()))
 	}
 	advice := "Write what your journal proves into a file for them, with --out"
 	if c.out != "" {
 		advice = c.handOffAdvice(int(approvers.Threshold))
 	}
 	return fmt.Errorf("nothing was changed: %w of %s.\nThe first step needs %d of these approvers: %s.\n%s",
-		errNoApprover, policy, approvers.Threshold, strings.Join(cover.unreadApprovers(), ", "), advice)
+		errNoApprover, policy, approvers.Threshold, strings.Join(names, ", "), advice)
 }

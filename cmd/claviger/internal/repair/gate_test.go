@@ -160,6 +160,7 @@ func TestOneKeyCannotBanABuild(t *testing.T) {
 		for _, question := range s.runRepair("acme/shop --journal forged" + bothKeys).Questions {
 			line += " --skip " + question.ID.String()
 		}
+		s.mustRun(line, "only REOPENED")
 		s.mustRun(line)
 		// The same records would remain of a real revocation whose last signer has lost the journal.
 		s.expectExit(1, s.applyCommand(twoOfThree("new", "next"))+bothKeys, "policy propose")

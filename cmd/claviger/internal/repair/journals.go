@@ -12,6 +12,9 @@ import (
 	"github.com/claviger/claviger/internal/remedy"
 )
 
+const adviceWithoutJournals = "If no journal is left, the approvers compare the policy with their own records, " +
+	"and use 'claviger policy reopen' and 'claviger policy registers --confirm'"
+
 // journalFile is a journal that the command has read.
 type journalFile struct {
 	path    string
@@ -25,7 +28,7 @@ func (c *command) readJournals() error {
 	c.findJournals()
 	if len(c.journalFiles) == 0 {
 		return errors.New("found no journal: signing commands write it to KEY.journal, next to the key.\n" +
-			"Check --key, or specify another signer's journal with --journal")
+			"Check --key, or specify another signer's journal with --journal. " + adviceWithoutJournals)
 	}
 	for _, file := range c.journalFiles {
 		entries, damage, err := journal.Read(c.s, file.path)

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // keyPlaceholder appears in a suggested command in place of a key file that is not known.
@@ -100,9 +101,9 @@ func (c *command) policySignerFlags() []string {
 	return c.signerFlags(c.nextOutFile())
 }
 
-// confirmAloneCommand returns the command with which the current user would confirm this policy alone, also in a run with --all.
-func (c *command) confirmAloneCommand(flags ...string) string {
-	return commandText(slices.Concat([]string{"repair", c.report.reference(), "--confirm"}, c.policySignerFlags(), flags, c.report.connection)...)
+// aloneCommand returns the command with which the current user would begin a round for this policy alone, also in a run with --all.
+func (c *command) aloneCommand(flags ...string) string {
+	return commandText(slices.Concat([]string{"repair", c.report.reference()}, flags, c.policySignerFlags(), c.report.connection)...)
 }
 
 // journalFlagsOf returns those of the user's --journal flags whose files have entries about a policy.
@@ -197,8 +198,13 @@ func (c *command) setNextAction(sawHolders bool) {
 			r.Next += adviceOnSkippedSteps + "\n"
 		}
 		r.Next += c.handOffAdvice(r.Steps[done].Missing)
+	case r.Closed:
+		r.Next = c.policyArticle() + " policy stays CLOSED. " + c.adviceBeforeReopening()
 	case r.Unconfirmed:
 		r.Next = c.adviceBeforeConfirmation()
+		if done > 0 && r.Steps[done-1].Kind == govern.Reopen && c.confirm {
+			r.Next = "The policy was closed, so it was only REOPENED, and is not confirmed. " + r.Next
+		}
 	case len(r.Questions) > 0 || len(r.Tasks) > 0:
 		r.Next = "Resolve the items above, and run the command again."
 	case r.AwaitsAllStarted:
@@ -225,16 +231,38 @@ func (c *command) policyArticle() string {
 	return "The"
 }
 
+// adviceBeforeReopening says what the reopening still needs, once every planned step has been applied.
+func (c *command) adviceBeforeReopening() string {
+	hasQuestions := c.report.hasOpenQuestions() || slices.ContainsFunc(c.report.Tasks, blocksReopening)
+	canAskOthers := c.report.File != "" && len(c.report.UnreadJournals) > 0
+	lacking := c.coverage.Lacking
+	short := fmt.Sprintf("Other approvers' journals may have more lost statements. These approvers' journals were not read: %s.\n",
+		strings.Join(c.report.UnreadJournals, ", "))
+	switch {
+	case lacking > 0 && canAskOthers:
+		return short + c.handOffAdvice(lacking+1) + "\nIf no other approver can run it: " + c.adviceOnJournals()
+	case hasQuestions && canAskOthers && c.all:
+		return "Other approvers' journals may settle the questions above. " + c.handOffAdvice(len(c.report.UnreadJournals))
+	case hasQuestions:
+		return "Resolve the items above, and run the command again."
+	case lacking > 0 && !c.needsOtherSigners():
+		return short + c.adviceOnJournals()
+	}
+	return "Its approvers reopen it with:" + c.repairCommand(c.signerFlags(c.nextOutFile())...)
+}
+
+func blocksReopening(t history.Task) bool { return t.Kind == "document" || t.Kind == "removal" }
+
 // adviceBeforeConfirmation says how to get to --confirm, once every planned step has been applied.
 func (c *command) adviceBeforeConfirmation() string {
-	journalsNeeded := c.coverage.journalsStillNeeded()
+	journalsNeeded := c.coverage.Lacking
 	wroteOutFile := c.report.File != ""
 	if journalsNeeded > 0 && wroteOutFile {
 		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
 		const format = "Other approvers' journals may have more lost statements: %d more must be read, of the approvers %s.\n" +
 			"One who is away can send theirs, for --journal. If you can obtain no further journal, resolve any items above, " +
 			"start the workloads, and repeat your command with --confirm.\nOtherwise: %s"
-		unread := strings.Join(c.coverage.unreadApprovers(), ", ")
+		unread := strings.Join(c.report.UnreadJournals, ", ")
 		return fmt.Sprintf(format, journalsNeeded, unread, c.handOffAdvice(approversNeeded))
 	}
 	othersMayKnow := c.report.hasOpenQuestions() && len(c.report.UnreadJournals) > 0
@@ -250,7 +278,7 @@ func (c *command) adviceBeforeConfirmation() string {
 	signsAlone := len(c.keys) >= c.threshold // so no other approver will add a journal
 	if journalsNeeded > 0 && signsAlone {
 		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s. "+
-			"If you cannot obtain them, its refusal explains how to go on.", journalsNeeded, strings.Join(c.coverage.unreadApprovers(), ", "))
+			"If you cannot obtain them, its refusal explains how to go on.", journalsNeeded, strings.Join(c.report.UnreadJournals, ", "))
 	}
 	moreStepsMayFollow := slices.ContainsFunc(c.report.Tasks, mayLeadToSteps) || c.report.hasOpenQuestions()
 	if moreStepsMayFollow {

@@ -83,12 +83,15 @@ func (c *command) planSteps(h *history.History) ([]history.Step, error) {
 	p := c.askQuestions(h)
 	c.threshold = int(p.Document.Approvers.Threshold)
 	c.addSignersToSecretTasks()
-	if err := c.measureCoverage(&p.Document.Approvers, h.RecentWriters()); err != nil {
+	g, err := c.openGate(h)
+	if err != nil {
 		return nil, err
 	}
-	c.report.UnreadJournals = c.coverage.unreadApprovers()
-	c.report.UnreadWriters = unreadNames(c.coverage.writers)
-	c.report.seesEverything = c.coverage.seesEverything()
+	c.coverage = g.Coverage()
+	c.warnOfUncountedJournals(g.Journals)
+	c.report.UnreadJournals = gate.Unread(c.coverage.Approvers)
+	c.report.UnreadWriters = gate.Unread(c.coverage.Writers)
+	c.report.seesEverything = c.coverage.SeesEverything
 	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
 	c.report.Questions = describeSteps(p.Questions)
 
@@ -100,10 +103,7 @@ func (c *command) planSteps(h *history.History) ([]history.Step, error) {
 	if err := h.Link(steps, c.cluster.Now(), lastDay); err != nil {
 		return nil, err
 	}
-	steps, err = c.passGate(h, steps)
-	if err != nil {
-		return nil, err
-	}
+	steps = c.passGate(g, steps)
 	c.report.warnInConfirmation()
 	return steps, nil
 }
@@ -112,6 +112,8 @@ func (c *command) planSteps(h *history.History) ([]history.Step, error) {
 // keys (the stores, disks and programs that need them), and checks for lost secrets.
 func (c *command) readClusterState(ctx context.Context, h *history.History) error {
 	if !h.Exists {
+		wasLost := len(c.clusterState.Losses) > 0
+		c.standing = gate.Standing{Unconfirmed: wasLost, Closed: wasLost && c.clusterState.CloseAfterLoss} // once it exists again
 		c.addLostSecretTasks(h, nil)
 		return nil
 	}
@@ -144,27 +146,19 @@ func (c *command) readClusterState(ctx context.Context, h *history.History) erro
 
 // findLostSecrets compares the secrets in the journals with those in the cluster, and adds a task for each lost write.
 func (c *command) findLostSecrets(ctx context.Context, h *history.History) error {
-	if !slices.ContainsFunc(c.entries, func(e journal.Entry) bool { return e.Secret != "" && e.Policy == h.Policy.ID }) {
+	if !h.MayLackSecrets() {
 		return nil
 	}
-	team, _, _ := govern.SplitName(h.Policy.Name)
-	statement, signature, err := c.reader.Session(ctx, team)
-	if err != nil {
-		return err
+	stored, err := c.reader.Secrets(ctx, h.Policy)
+	if err == nil {
+		c.addLostSecretTasks(h, stored)
 	}
-	request := api.SecretListRequest{Constraint: "POLICY:" + h.Policy.ID.String(), Statement: statement, Signature: signature}
-	return c.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
-		list, err := v.Client.Secrets(ctx, request)
-		if err != nil {
-			return connect.Unreached(err)
-		}
-		c.addLostSecretTasks(h, list.Secrets)
-		return nil
-	})
+	return err
 }
 
 func (c *command) addLostSecretTasks(h *history.History, stored []api.SecretInfo) {
-	for _, task := range h.LostSecrets(stored) {
+	c.lostSecrets = h.LostSecrets(stored, c.options)
+	for _, task := range c.lostSecrets {
 		if c.report.NameTaken {
 			task.Command = append(task.Command, "--id", h.Policy.ID.String())
 		}
@@ -174,12 +168,17 @@ func (c *command) addLostSecretTasks(h *history.History, stored []api.SecretInfo
 
 func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == history.LostHolders }
 
-// readProgress asks the cluster whether the policy still awaits --confirm or --all-started.
+// readProgress asks the cluster whether the policy still awaits its reopening, --confirm or --all-started.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	unopened, err := registers.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
 	if err != nil {
 		return err
 	}
+	c.standing, err = gate.StandingOf(ctx, v, c.report.Policy)
+	if err != nil {
+		return connect.Unreached(err)
+	}
+	c.report.Closed = c.standing.Closed
 	c.report.unopened = unopened
 	c.report.Unconfirmed = unopened.Pending
 	c.report.UnopenedStores = unopened.Stores
@@ -200,7 +199,7 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	return nil
 }
 
-// completeChain returns the plan's steps, followed by those that need a flag: moves, the confirmation, --all-started
+// completeChain returns the plan's steps, followed by moves, the reopening, the confirmation, --all-started
 // and a retirement. The confirmation always needs --confirm. If it were implied whenever no steps are left, a second
 // approver who runs the command just after the first has applied the steps would confirm by accident.
 func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history.Step, error) {
@@ -218,7 +217,12 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them. " +
 			"If another approver has written a file with --out, add --with FILE, which may settle them")
 	}
-	if c.confirm && c.report.Unconfirmed {
+	if c.mayReopen(p) {
+		steps = append(steps, history.Step{Statement: govern.Statement{Kind: govern.Reopen}, Before: p.Document})
+	}
+	// While the policy is closed, no store can catch up. So --confirm then only reopens it.
+	confirms := c.confirm && !c.standing.Closed
+	if confirms && c.report.Unconfirmed {
 		steps = append(steps, history.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
 	}
 
@@ -232,7 +236,7 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 	}
 
 	if p.Retirement != nil {
-		mayRetire := c.confirm || (!c.report.Unconfirmed && len(p.Steps) == 0)
+		mayRetire := confirms || (!c.report.Unconfirmed && len(p.Steps) == 0)
 		if mayRetire {
 			steps = append(steps, *p.Retirement)
 		} else {
@@ -240,6 +244,14 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 		}
 	}
 	return steps, nil
+}
+
+// mayReopen reports whether the document after the plan's steps is the intended one. Other tasks do not delay the reopening:
+// a lost handover needs a running build, and a lost secret cannot be stored before.
+func (c *command) mayReopen(p *history.Plan) bool {
+	exists := c.report.Closed || len(p.Steps) > 0
+	conflicts := slices.ContainsFunc(p.Tasks, blocksReopening)
+	return c.standing.Closed && exists && !conflicts && !c.report.hasOpenQuestions()
 }
 
 // answerConflict returns the statement for one --move HOLDER=VERSION, and removes the tasks that it resolves.
@@ -301,6 +313,9 @@ func (c *command) signSteps(ctx context.Context, h *history.History, steps []his
 			continue // it is repeated with its original signature
 		}
 		cleared, err := c.verdicts[i].Clearance()
+		if lacksJournals(err) {
+			return nil, fmt.Errorf("%w.\n%s", err, c.adviceOnJournals())
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -323,15 +338,6 @@ func (c *command) signSteps(ctx context.Context, h *history.History, steps []his
 	if needsMoreSignatures && c.out == "" {
 		return nil, cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
-	// Check that enough journals were read only when the confirmation is fully signed, because each earlier signer adds a
-	// journal to the --out file.
-	isSignedConfirmation := func(s history.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
-	if slices.ContainsFunc(steps, isSignedConfirmation) {
-		if err := c.checkConfirmation(); err != nil {
-			return nil, err
-		}
-	}
-
 	journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...)
 	return signed, nil
 }
@@ -390,7 +396,7 @@ func (c *command) entriesForNextApprover(signed []journal.Entry) []journal.Entry
 	}
 	coverageEntry := journal.At(&c.clusterState, c.cluster.Now())
 	coverageEntry.Policy = id
-	coverageEntry.Says = c.coverage.journalMarks()
+	coverageEntry.Says = c.journalMarks()
 	return slices.Concat(evidence, []journal.Entry{coverageEntry}, signed)
 }
 
@@ -413,7 +419,7 @@ func (c *command) submitSteps(ctx context.Context, steps []history.Step) error {
 			}
 			c.report.Steps[i].Done = reply.Done
 			at.Index = reply.Index
-			if step.Kind == govern.ConfirmRegisters { // it does not become part of the history that is saved below
+			if !step.Kind.JoinsHistory() { // so it is not saved below
 				journal.Append(c.s, journal.Paths(c.keys...), at.Signed(&c.clusterState, nil, string(step.Text), signaturesOf(step)))
 			}
 		}

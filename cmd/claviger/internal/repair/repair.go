@@ -1,4 +1,4 @@
-// Package repair implements 'claviger repair', which re-signs the statements that were lost in a recovery. Package plan
+// Package repair implements 'claviger repair', which re-signs the statements that were lost in a recovery. Package history
 // computes which statements those are.
 package repair
 
@@ -37,7 +37,9 @@ type command struct {
 
 	reader       *admin.Reader // signs reads with the first --key; nil without one
 	journalFiles []*journalFile
-	coverage     *coverage
+	coverage     *gate.Coverage
+	standing     gate.Standing
+	lostSecrets  []history.Task
 	threshold    int             // the approval threshold of the repaired policy
 	loss         api.Loss        // zero once --all-started was signed
 	ambiguous    []string        // programs whose key version the cluster can only guess, as program:NAME
@@ -71,9 +73,11 @@ Each approver signs all of them at once, and passes the file of --out to the nex
 
 A repair has three rounds:
 
-  1. Without further flags, it repeats the lost statements. Then start the workloads, and store the lost secrets again.
-  2. --confirm makes the policy's secrets, certificates and sealing available again. It needs enough journals that every statement is in one of them.
+  1. Without further flags, it repeats the lost statements, and reopens a closed policy. Then start the workloads, and store the lost secrets again.
+  2. --confirm makes the policy's secrets, certificates, tokens and sealing available again.
   3. --all-started declares that every workload has started and used its keys since the recovery. This can wait for days.
+
+The reopening and the confirmation show the whole policy, and need enough journals that every statement is in one of them.
 
 It asks before it repeats a retirement, changes the root of an existing version, or repeats a statement that may not have reached its
 threshold. Without a terminal, answer with --repeat or --skip.
@@ -109,7 +113,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.BoolVar(&c.allStarted, "all-started", false,
 		"declare that every workload has started and used its keys since the recovery, which ends the repair")
 	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil,
-		"`name` of an approver who has never signed, or as a last resort of one whose journal is gone, to confirm without that journal; may be repeated")
+		"`name` of an approver who has never signed, or as a last resort of one whose journal is gone, to go on without that journal; may be repeated")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false,
 		"repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
@@ -259,7 +263,7 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 		ids = slices.DeleteFunc(ids, func(id api.ID) bool { return c.options.Skip[id] })
 	}
 	if len(ids) == 0 {
-		return nil, fmt.Errorf("no journal has a statement of the policy %q.\nCheck the name, or add an approver's journal with --journal", which)
+		return nil, fmt.Errorf("no journal has a statement of the policy %q.\nCheck the name, or add an approver's journal with --journal. %s", which, adviceWithoutJournals)
 	}
 	if len(ids) > 1 {
 		return nil, cli.Usagef("several policies were called %s; specify the one that your workloads pin by its id: %v", which, ids)

@@ -28,6 +28,7 @@ type report struct {
 	Questions        []stepReport   `json:"questions"`
 	Tasks            []history.Task `json:"todo"`
 	Warnings         gate.Warnings  `json:"warnings"`
+	Closed           bool           `json:"closed"`
 	Unconfirmed      bool           `json:"unconfirmed"`
 	UnopenedStores   uint64         `json:"unopened_stores"`
 	UnreadJournals   []string       `json:"unread_journals"` // names of approvers
@@ -194,17 +195,13 @@ func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegister
 func (r *report) warnInConfirmation() {
 	if at := slices.IndexFunc(r.Steps, isConfirmation); at >= 0 {
 		r.Steps[at].Says = slices.Concat(r.Steps[at].Says, r.writersWarning(), r.unopened.Warning())
-		if len(r.UnreadWriters) > 0 {
-			r.Warnings.Addf(gate.WarnJournalIncomplete, "%s", r.writersWarning()[0])
-		}
 		if r.unopened.Stores > 0 {
 			r.Warnings.Addf(gate.WarnStoresUnopened, "%s", r.unopened.Warning()[0])
 		}
 	}
 }
 
-// writersWarning names the writers whose journals were not read. They do not block the confirmation, because a pipeline often
-// keeps no journal.
+// writersWarning names the writers whose journals were not read.
 func (r *report) writersWarning() []string {
 	if len(r.UnreadWriters) == 0 {
 		return nil

@@ -61,8 +61,9 @@ func (w *world) runPrinted(args, signers []string) {
 		w.runAs(signers[0], args...)
 		return
 	}
+	file := w.newValueFile() // a deletion has a number too
 	if at := slices.Index(args, "FILE"); at >= 0 {
-		args[at] = w.newValueFile()
+		args[at] = file
 	}
 	w.signSecret(args, signers)
 }
@@ -89,8 +90,9 @@ func (w *world) newMeeting(s step, people []string) *meeting {
 
 // runRepair runs the guide's command.
 func (m *meeting) runRepair(signer string, flags ...string) result {
-	args := []string{"repair", policyName, "--out", repairFile}
-	if m.step.has("all") && !slices.Contains(flags, "--without-journal") {
+	args := []string{"repair", m.model.name, "--out", repairFile}
+	isAlone := len(m.models) == 1 || m.step.verb() == "repair" // a meeting follows the advice about one policy
+	if m.step.has("all") && isAlone && !slices.Contains(flags, "--without-journal") {
 		args[1] = "--all"
 	}
 	if fileExists(repairFile) {
@@ -226,13 +228,16 @@ func (m *meeting) waiveJournals(output string) (flags []string) {
 
 // repairPolicy goes through all rounds, and reports whether the policy is confirmed.
 func (m *meeting) repairPolicy() bool {
-	for range 2 { // a refused confirmation sends people back to the first round
+	if len(m.models) > 1 { // it may be about the other policy
+		check(os.RemoveAll(repairFile))
+	}
+	for range 3 { // --confirm may be refused, or may only reopen the policy
 		m.repeatLostStatements()
 		if !m.isConfirmed() {
 			m.signRound("--confirm")
 		}
 		if m.isConfirmed() {
-			m.repairers = m.presentApprovers()
+			m.model.repairers = m.presentApprovers()
 			if m.step.has("started") {
 				m.signRound("--all-started")
 			}
@@ -262,9 +267,9 @@ func (w *world) settlePolicy(s step) {
 	}
 	for _, signer := range w.model.approvers() {
 		if w.model.epoch > 1 {
-			w.runUntilAccepted(s, signer, "policy", "apply", "policies")
+			w.runUntilAccepted(s, signer, "policy", "apply", w.model.policyFolder())
 		}
-		w.runUntilAccepted(s, signer, "key", "rotate", policyName)
+		w.runUntilAccepted(s, signer, "key", "rotate", w.model.name)
 	}
 }
 
@@ -273,7 +278,7 @@ func (w *world) runUntilAccepted(s step, signer string, args ...string) {
 	const maxRefusals = 10
 	var r result
 	for attempt := range maxRefusals {
-		writeFile(policyFile, w.model.current.text())
+		writeFile(w.model.policyFile(), w.model.current.text())
 		r = w.runAs(signer, args...)
 		if r.ok || !slices.Contains(w.model.approvers(), signer) {
 			return
@@ -287,7 +292,7 @@ func (w *world) runUntilAccepted(s step, signer string, args ...string) {
 			continue
 		}
 		// An approver who has taken part in the repair must not be sent back to it.
-		if findCommand(r.text, "repair") == nil || slices.Contains(w.repairers, signer) {
+		if findCommand(r.text, "repair") == nil || slices.Contains(w.model.repairers, signer) {
 			break
 		}
 		check(os.RemoveAll(repairFile))

@@ -38,7 +38,7 @@ func (w *world) startAPI(signer string) {
 }
 
 func (w *world) postToAPI(signer, path string, body []byte) (reply []byte, ok bool) {
-	url := "http://" + apiAddress(signer) + "/v1/policies/" + policyName + path
+	url := "http://" + apiAddress(signer) + "/v1/policies/" + w.model.name + path
 	request := must(http.NewRequestWithContext(w.ctx, http.MethodPost, url, bytes.NewReader(body)))
 	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(must(os.ReadFile(signer+".token")))))
 	transport := &http.Transport{DialContext: tcp.Dialer{}.DialContext, DisableKeepAlives: true}

@@ -2,17 +2,19 @@
 
 // Package signingtest is a randomised test of "what was revoked stays revoked". It generates sequences of commands and
 // failures, and plays them against real key nodes, in one process and in fake time. A model that shares no code with
-// the product checks three properties:
+// the product checks four properties:
 //
 //  1. Nothing that a signer has seen removed returns with that signer's signature, unless they have asked for it and
 //     were warned. While a removal that they have signed is not in force, they sign no rotation, and get a warning
 //     with every other signature.
 //  2. A restore that reports no loss has lost nothing that its inputs could reveal. A mere power cut is no loss.
 //  3. Approvers who follow the guide and the printed advice reach a confirmed policy, after which none is blocked.
+//  4. After every step, each build that a policy has ever named asks for keys of every version, a register, the secret, a
+//     certificate and a token. It obtains only what the true history allows, or what approvers have knowingly signed since.
 //
 // The model reduces a policy to a set of rights (model_test.go). It finds signatures in the cluster and in the files of
 // a repair, so it does not depend on what a command claims to have signed. properties_test.go has the first two
-// properties, and advice_test.go the third.
+// properties, advice_test.go the third, and truth_test.go the fourth.
 //
 // # Running
 //
@@ -29,12 +31,15 @@
 // # Steps
 //
 //	start [nodes=3] [early] EDITS       create the cluster, the policy and a snapshot
+//	start [open] [blog]                 also turn close-after-loss off, or create a second policy
 //	allow, revoke build=B               change one build, such as sgx2 or tdx1@fw2
 //	propose, apply [from=C] EDITS       submit a commit's file, or the current one; see document.withEdits
 //	commit as=C                         remember the current file
 //	approve, reject [pick=N]            answer a waiting proposal
 //	rotate, disable, enable, retire     change the key versions
 //	put, delete                         change the secret
+//	publish                             publish a guest with an edited file of variables
+//	look                                list what is waiting, which saves the history
 //	follow [pick=N]                     run a command that a message has printed
 //	midnight                            let the statements expire that were signed with the word "short"
 //	forget by=P                         lose a journal
@@ -45,12 +50,14 @@
 //	restore [S=gone|old|damaged]        cut the power of all nodes, and restore the cluster
 //	repair [round=confirm|all-started]  run one round of a repair
 //	recover [answer=repeat|skip]        run all rounds, and answer the questions
+//	confirm                             run 'policy registers --confirm'
 //	settle                              check the third property
 //
-// The option by=alice,bob names the signers, and journals=carol adds other journals to a restore or a repair.
+// The option by=alice,bob names the signers, and journals=carol adds other journals to a restore or a repair. The word blog
+// selects the second policy.
 //
 // # What the model leaves out
 //
-// There is one operator, one policy and one secret, and commands never overlap. No workload runs; package modeltest
-// covers those. 'guest publish' is not played, because it needs a built image.
+// There is one operator, each policy has one secret, and commands never overlap. The workloads store nothing; package
+// modeltest covers stores.
 package signingtest

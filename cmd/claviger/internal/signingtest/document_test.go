@@ -7,17 +7,17 @@ import (
 	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
-	"crypto/sha512"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/crypto/ssh"
-)
 
-const policyName = "acme/shop"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+)
 
 // The names that scripts use. A TDX build is an image on a firmware, as in tdx1@fw2.
 var (
@@ -67,9 +67,33 @@ func commentsOf(lines []string) (names []string) {
 	return names
 }
 
+// measure returns the value by which an entry names an enclave, a signer, an image or a firmware.
 func measure(name string) string {
-	sum := sha512.Sum384([]byte(name))
-	return hex.EncodeToString(sum[:])
+	switch {
+	case name == vendor:
+		return fmt.Sprintf("%x", imageOf(vendor+"@1").MRSigner())
+	case slices.Contains(firmwareNames, name):
+		return fmt.Sprintf("%x", imageOf(imageNames[0]+"@"+name).MRTD())
+	case slices.Contains(imageNames, name):
+		return fmt.Sprintf("%x", imageOf(name+"@"+firmwareNames[0]).RTMR(1))
+	}
+	return fmt.Sprintf("%x", imageOf(name).MREnclave())
+}
+
+func measureInitrd(image string) string {
+	return fmt.Sprintf("%x", sim.Image{Kind: enclave.TDX, Name: image}.RTMR(2))
+}
+
+// imageOf returns the simulated program of a workload, such as sgx1, tdx1@fw2, or vendor@3 for the SVN 3.
+func imageOf(workload string) sim.Image {
+	name, variant, _ := strings.Cut(workload, "@")
+	switch {
+	case name == vendor:
+		return sim.Image{Kind: enclave.SGX, Name: workload, Signer: vendor, ProdID: 1, SVN: uint16(must(strconv.Atoi(variant)))}
+	case variant != "":
+		return sim.Image{Kind: enclave.TDX, Name: name, Firmware: uint16(slices.Index(firmwareNames, variant))}
+	}
+	return sim.Image{Kind: enclave.SGX, Name: name}
 }
 
 func nameOfMeasurement(value string) string {
@@ -111,7 +135,8 @@ type entry struct {
 		RTMR1 string `json:"rtmr1"`
 		RTMR2 string `json:"rtmr2"`
 	} `json:"tdx,omitzero"`
-	TCB struct {
+	NitroTPM json.RawMessage `json:"nitro_tpm,omitempty"`
+	TCB      struct {
 		Accept []string `json:"accept,omitempty"`
 	} `json:"tcb,omitzero"`
 }
@@ -119,14 +144,16 @@ type entry struct {
 // vendor names the entry that allows all enclaves of one signer, from a minimum SVN.
 const vendor = "vendor"
 
+// guestImage names the entry that 'guest publish' adds. That image cannot boot, so it has no rights in the model.
+const guestImage = "guest"
+
 func newEntry(build string) (e entry) {
 	image, firmware, isTDX := strings.Cut(build, "@")
 	switch {
 	case isTDX:
-		e.TDX.MRTD = measure(firmware)
-		e.TDX.RTMR0 = measure("machine size")
+		e.setFirmware(firmware)
 		e.TDX.RTMR1 = measure(image)
-		e.TDX.RTMR2 = measure(image + " initrd")
+		e.TDX.RTMR2 = measureInitrd(image)
 	case build == vendor:
 		e.SGX.Signer = measure(vendor)[:64]
 		e.SGX.Product = 1
@@ -137,8 +164,15 @@ func newEntry(build string) (e entry) {
 	return e
 }
 
+func (e *entry) setFirmware(name string) {
+	e.TDX.MRTD = measure(name)
+	e.TDX.RTMR0 = fmt.Sprintf("%x", imageOf(imageNames[0]+"@"+name).RTMR(0))
+}
+
 func (e entry) buildName() string {
 	switch {
+	case e.NitroTPM != nil:
+		return guestImage
 	case e.SGX.Signer != "":
 		return vendor
 	case e.SGX.Enclave != "":
@@ -200,7 +234,7 @@ func (e entry) withEdits(s step) entry {
 		e.TCB.Accept = nil
 	}
 	if e.TDX.MRTD != "" && s.option("firmware") != "" {
-		e.TDX.MRTD = measure(s.option("firmware"))
+		e.setFirmware(s.option("firmware"))
 	}
 	if e.SGX.Signer != "" {
 		e.SGX.MinSVN = s.number("svn", e.SGX.MinSVN)

@@ -13,11 +13,12 @@ import (
 // generator draws steps, and plays each at once. It looks at the model, so that most steps have an effect.
 type generator struct {
 	*rand.Rand
-	hosts   *generator // draws what happens to single nodes; it has its own random numbers
-	world   *world
-	model   *model
-	weights []int  // of the activities
-	touched string // the build that was last allowed or revoked
+	hosts     *generator // draws what happens to single nodes; it has its own random numbers
+	world     *world
+	model     *model
+	weights   []int // of the activities
+	publishes bool
+	touched   string // the build that was last allowed or revoked
 }
 
 // activities are the things that happen between restores.
@@ -36,7 +37,10 @@ var activities = []struct {
 	{3, (*generator).drawFollowing},
 	{4, (*generator).drawExpiry},
 	{2, func(g *generator) string { return g.oneOf("snapshot", "backup", "backup") }},
-	{1, func(g *generator) string { return g.maybe(40, "forget by="+g.oneOf(keyNames...)) }},
+	{2, func(g *generator) string { return g.maybe(60, "forget by="+g.oneOf(keyNames...)) }},
+	{1, func(g *generator) string { return "look by=" + g.oneOf(g.model.approvers()...) }},
+	{4, (*generator).drawRemovalOfKey},
+	{3, (*generator).drawForSecondPolicy},
 }
 
 // generate plays the sequence of a seed.
@@ -53,7 +57,12 @@ func generate(w *world, seed uint64) {
 		nodes = " nodes=3"
 	}
 	g.playLine("start" + nodes + g.maybe(70, " threshold=2") + g.maybe(6, " early") +
+		g.maybe(25, " "+secondPolicy) + g.maybe(20, " open") +
 		g.oneOf("", "", " add=vendor", " add=tdx1@fw2", " add=tdx2@fw1", " add=dave", " freshness=key"))
+	g.publishes = g.IntN(100) < 12 // it takes as long as all other steps together
+	g.playLine(g.maybe(40, g.drawSecretChange()))
+	g.playPublication()
+	g.playLine(g.maybe(30, "snapshot"))
 	for range []int{0, 0, 1, 1, 1, 1, 1, 1, 1, 2}[g.IntN(10)] {
 		g.playLine(g.maybe(50, "backup"))
 		g.playActivities(g.IntN(2))
@@ -61,13 +70,19 @@ func generate(w *world, seed uint64) {
 			g.playOutages()
 		}
 		g.playActivities(2 + g.IntN(3))
+		g.playPublication()
 		g.playLine(g.drawRestore())
+		g.playReturnedKeys()
 		g.playRepair()
+		g.playPublication()
 	}
 	g.playActivities(max(1, 7-len(w.played)))
 	g.playLine(g.drawOldFile())
 	g.playLine(g.maybe(50, g.drawExpiry()))
 	g.playLine("settle" + g.drawRepairOptions())
+	if len(w.models) > 1 {
+		g.playLine("settle " + secondPolicy)
+	}
 }
 
 func (g *generator) playLine(line string) {
@@ -76,8 +91,9 @@ func (g *generator) playLine(line string) {
 	}
 	before := g.model.current
 	g.world.playStep(strings.Fields(line))
+	g.world.model = g.model
 	if before.Policy != "" && before.text() != g.model.current.text() {
-		g.world.playStep(step{"commit", fmt.Sprint("as=c", len(g.world.commits))})
+		g.world.playStep(step{"commit", fmt.Sprint("as=c", len(g.model.commits))})
 	}
 }
 
@@ -113,6 +129,44 @@ func (g *generator) playOutages() {
 	}
 }
 
+// playPublication publishes a guest, and sometimes replaces its secret afterwards.
+func (g *generator) playPublication() {
+	if g.publishes && g.model.hasPolicy() {
+		g.playLine("publish by=" + g.oneOf(g.model.approvers()...))
+		g.playLine(g.maybe(50, g.drawSecretChange()))
+	}
+}
+
+// playReturnedKeys lets those act whose removal a restore has lost.
+func (g *generator) playReturnedKeys() {
+	for _, r := range g.model.current.rights() {
+		if _, isRemoved := g.model.truth.withheld[r]; !isRemoved || !g.model.hasPolicy() {
+			continue
+		}
+		switch r.class {
+		case "writer":
+			g.playLine(g.maybe(70, "put by="+r.name))
+		case "approver":
+			others := g.someOf(without(g.model.approvers(), []string{r.name}), 1)
+			g.playLine(g.maybe(70, "allow build="+g.drawBuild(false)+" by="+r.name+","+others))
+		}
+	}
+}
+
+func (g *generator) drawRemovalOfKey() string {
+	people := commentsOf(slices.Concat(g.model.current.Approvers.Keys, g.model.current.Writers))
+	return "propose drop=" + g.oneOf(people...) + g.drawSigners(0)
+}
+
+// drawForSecondPolicy gives journals entries that say nothing about the first policy.
+func (g *generator) drawForSecondPolicy() string {
+	if len(g.world.models) == 1 {
+		return "look by=" + g.oneOf(g.model.approvers()...)
+	}
+	verb := g.oneOf("allow build=sgx2", "revoke build=sgx1", "revoke build=sgx2", "rotate", "put", "recover")
+	return verb + " " + secondPolicy + " by=" + g.oneOf("alice", "bob", "alice,bob")
+}
+
 // playRepair plays a whole or a partial repair, while other work goes on.
 func (g *generator) playRepair() {
 	if g.world.isConfirmed() && g.IntN(4) > 0 {
@@ -124,6 +178,7 @@ func (g *generator) playRepair() {
 		g.playLine("repair" + round + g.drawSigners(0) + g.maybe(50, " all") + g.maybe(20, g.drawJournals()))
 		g.playLine(g.maybe(30, g.drawFollowing()))
 	}
+	g.playLine(g.maybe(6, "confirm"+g.drawSigners(0)))
 	g.playLine(g.maybe(85, "recover"+g.drawSigners(g.IntN(2))+g.drawRepairOptions()))
 }
 
@@ -162,7 +217,7 @@ func (g *generator) drawSigning() string {
 
 // drawBuild draws a build that the policy lists, or one that it does not list.
 func (g *generator) drawBuild(listed bool) string {
-	choices := without(g.model.current.buildNames(), []string{vendor})
+	choices := without(g.model.current.buildNames(), []string{vendor, guestImage})
 	if !listed {
 		all := slices.Clone(enclaveNames)
 		for _, image := range imageNames {
@@ -209,9 +264,9 @@ func (g *generator) drawOldFile() string {
 		remembered = append(remembered, st.adds...)
 	}
 	var choices []string
-	for _, name := range slices.Sorted(maps.Keys(g.world.commits)) {
+	for _, name := range slices.Sorted(maps.Keys(g.model.commits)) {
 		old := g.model.current
-		old.document = g.world.commits[name]
+		old.document = g.model.commits[name]
 		if old.text() != g.model.current.text() {
 			lots := 1 + 2*len(without(old.rights(), g.model.current.rights()))
 			lots += 10 * len(without(old.rights(), remembered))

@@ -149,6 +149,7 @@ func (w *world) passMidnight(step) {
 func (w *world) bootstrapCluster(nodes int) {
 	time.Sleep(time.Until(time.Date(2027, time.March, 1, 0, 0, 0, 0, time.UTC)) - evening)
 	w.hardware = must(sim.CreateWorld("world.json"))
+	w.prepareFirmware()
 	writeFile("operator.txt", w.mustRun("cluster operator-key --out operator.key --share-key share.key").stdout)
 	writeFile("registers.json", fmt.Sprintf(`{"constraint": %q}`, simworld.NodeImage.Constraint()))
 	line := "cluster init lab --from-nodes --expected registers.json --operator operator.txt"
@@ -231,7 +232,6 @@ var (
 
 // restoreCluster plays a power cut and the guide's restore.
 func (w *world) restoreCluster(s step) {
-	history := w.model.history
 	hadLoneVoter := len(w.machines) > 1 && len(lastOf(w.model.configurations)) == 1
 	in := w.failAllNodes(s)
 	sleepUntilEvening(s.number("days", 0))
@@ -253,18 +253,32 @@ func (w *world) restoreCluster(s step) {
 	w.snapshotAt = w.model.clock
 
 	w.connectObserver()
-	w.model.history = nil
-	w.observePolicy(false)
-	w.noteEpoch()
-	lostAt := w.model.firstLostChange(history, w.observeSecret())
-	w.model.secretWrites = nil
 	reportsLoss := lossRow.MatchString(out.text)
-	w.report(w.model.judgeRestore(in, lostAt, reportsLoss)...)
-	w.repairers = nil
+	lostAt := 0
+	w.forEachPolicy(func() { lostAt = max(lostAt, w.judgeLoss(in, reportsLoss)) })
+	w.noteEpoch()
 	check(os.RemoveAll(repairFile))
 	w.noteEvent("a restore", true)
 	w.noteEvent("a loss", lostAt > 0)
 	w.noteEvent("a restore after a lone voter", hadLoneVoter)
 	w.noteEvent("a loss after a lone voter", hadLoneVoter && lostAt > 0)
 	w.noteEvent("an unreported loss", lostAt > 0 && !reportsLoss)
+}
+
+// judgeLoss reads what a restore has left of the policy w.model. It returns the time of the first lost change, or 0.
+func (w *world) judgeLoss(in restoreInputs, reportsLoss bool) (lostAt int) {
+	m := w.model
+	history := m.history
+	m.history = nil
+	w.observePolicy(false)
+	lostAt = m.firstLostChange(history, w.observeSecret())
+	m.secretWrites = nil
+	m.repairers = nil
+	w.report(m.judgeRestore(in, lostAt, reportsLoss)...)
+	if reportsLoss {
+		m.noteLoss()
+	} else if lostAt > 0 {
+		m.acceptAll()
+	}
+	return lostAt
 }

@@ -43,6 +43,9 @@ func (p policyState) rights() (all []right) {
 	}
 	for _, e := range p.Allow {
 		image, _, isTDX := strings.Cut(e.buildName(), "@")
+		if image == guestImage {
+			continue
+		}
 		grant("build", image)
 		if isTDX {
 			grant("firmware", e.buildName())
@@ -80,7 +83,7 @@ func (r right) isNamedIn(text string) bool {
 	image, _, _ := strings.Cut(r.name, "@")
 	switch r.class {
 	case "build", "firmware", "tcb":
-		names = []string{measure(image)[:8], measure(image + " initrd")[:8]}
+		names = []string{measure(image)[:8], measureInitrd(image)[:8]}
 	case "svn":
 		names = append(names, measure(vendor)[:8])
 	case "approver", "writer":
@@ -116,36 +119,63 @@ type records struct {
 	givenUp   map[*statement][]right
 	secret    int // the last write of the secret, as in model.secret
 	lastWrite int // when the cluster last accepted a signature
+	begunAt   int // when the key's earlier journal was lost; 0 if it never was
 }
 
 func newRecords() *records {
 	return &records{signed: map[*statement]bool{}, witnessed: map[*statement]bool{}, givenUp: map[*statement][]right{}}
 }
 
-// model knows everything that has happened, and who has seen it. It uses no code of the product.
+func (own *records) witness(history []*statement) {
+	for _, st := range history {
+		own.witnessed[st] = true
+	}
+}
+
+// clusterModel is the part of the model that all policies share.
+type clusterModel struct {
+	clock          int // counts commands
+	epoch          uint64
+	configurations []voters // of this epoch
+	boots          int      // counts the nodes' boots
+	staysOpen      bool     // the operators have chosen to release keys after a loss
+}
+
+// model knows everything that has happened to a policy, and who has seen it. It uses no code of the product.
 type model struct {
+	*clusterModel
+	name       string
 	statements []*statement // in the order of their first signatures
 	records    map[string]*records
-	clock      int // counts commands
+	truth      truth
 
 	// The cluster's present state.
-	epoch            uint64
 	history, waiting []*statement
 	current          policyState
 	counter          int
 	secret           int           // values are numbered from 1, in the order of their writes; 0 if there is none
 	secretWrites     []secretWrite // of this epoch
-	configurations   []voters      // of this epoch
-	boots            int           // counts the nodes' boots
+
+	commits   map[string]document
+	repairers []string // who has taken part in a whole repair since the last restore
 }
 
-func newModel() *model {
-	m := &model{records: map[string]*records{}}
+func newModel(cluster *clusterModel, name string) *model {
+	m := &model{clusterModel: cluster, name: name, records: map[string]*records{}, commits: map[string]document{}, truth: newTruth()}
 	for _, name := range keyNames {
 		m.records[name] = newRecords()
 	}
 	return m
 }
+
+func (m *model) constraint() string { return "POLICY:" + m.statements[0].hash }
+
+func (m *model) secretPath() string { return m.name + "/" + secretName }
+
+// policyFolder has only the policy's file, so that 'policy apply' concerns no other policy.
+func (m *model) policyFolder() string { return "policies/" + m.name }
+
+func (m *model) policyFile() string { return m.policyFolder() + "/policy.yaml" }
 
 func (m *model) approvers() []string { return commentsOf(m.current.Approvers.Keys) }
 

@@ -28,7 +28,7 @@ type signing struct {
 // asksFor reports whether the signer has chosen to grant r.
 func (s signing) asksFor(r right) bool {
 	if s.command != "repair" {
-		return s.command != "policy apply"
+		return s.command != "policy apply" && s.command != "guest publish"
 	}
 	return slices.ContainsFunc(s.repeats, func(st *statement) bool {
 		enablesIt := st.Kind == "enable-keys" && r.class == "version" // also one whose retirement was lost
@@ -102,11 +102,11 @@ func (m *model) warnsOfRemoval(s signing, r right) bool {
 
 // judgeConfirmation reports a signer who declares a policy current, although they have seen a newer state.
 func (m *model) judgeConfirmation(s signing, st *statement) []violation {
-	if st.Kind != "confirm-registers" {
+	if st.Kind != "confirm-registers" && st.Kind != "reopen" {
 		return nil
 	}
 	own := m.records[s.signer]
-	if own.secret > m.secret && m.secret > 0 {
+	if st.Kind != "reopen" && own.secret > m.secret && m.secret > 0 {
 		return []violation{violationf("confirmation/secret", "%s has confirmed a value that they replaced", s.signer)}
 	}
 	for _, r := range st.result.rights() {

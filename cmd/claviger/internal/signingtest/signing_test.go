@@ -31,12 +31,11 @@ var (
 // playSequence runs play in a new world, in fake time.
 func playSequence(t *testing.T, play func(*world)) outcome {
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is small, and nearly all of it is garbage
-	w := &world{model: newModel(), commits: map[string]document{}, servers: map[string]func(){}}
-	w.firstSeen = map[string]int{}
-	w.events = map[string]bool{}
+	w := newWorld()
+	image := newGuestImage(t)
 	synctest.Test(t, func(t *testing.T) {
 		t.Chdir(t.TempDir())
-		t.Setenv("PATH", "") // sign without starting ssh-keygen
+		prepareGuest(t, image)
 		t.Cleanup(tcp.Replace(&w.network))
 		w.ctx = t.Context()
 		defer func() {
@@ -115,7 +114,10 @@ func TestSequences(t *testing.T) {
 	if failures > 0 { // not earlier, because synctest.Test ends a test that has failed
 		t.Errorf("found %d violations", failures)
 	}
-	for _, event := range []string{"a loss", "a repair", "a refusal", "a question", "a printed command"} {
+	for _, event := range []string{
+		"a loss", "a repair", "a refusal", "a question", "a printed command", "a closed policy", "a key before the confirmation",
+		"a released register", "a released secret", "a released certificate", "a released token",
+	} {
 		if counts[event] == 0 && *seedCount >= fixedSeeds {
 			t.Errorf("no sequence had %s", event)
 		}

@@ -45,11 +45,18 @@ var policySteps = map[string]func(*world, step){
 	"delete":  (*world).changeSecret,
 	"follow":  (*world).followLastAdvice,
 	"forget":  (*world).loseJournal,
+	"publish": (*world).publishGuest,
+	"confirm": (*world).confirmByHand,
+	"look":    (*world).listWaiting,
 }
 
 func (w *world) playStep(s step) {
 	w.played = append(w.played, s)
 	w.logf("\n# %s", s)
+	w.model = w.models[0]
+	if s.has(secondPolicy) && s.verb() != "start" {
+		w.model = lastOf(w.models)
+	}
 	switch {
 	case eventSteps[s.verb()] != nil:
 		eventSteps[s.verb()](w, s)
@@ -58,7 +65,11 @@ func (w *world) playStep(s step) {
 	case w.model.hasPolicy():
 		policySteps[s.verb()](w, s)
 	}
+	w.forEachPolicy(w.runWorkloads)
 }
+
+// secondPolicy is the word with which the step "start" creates that policy too, and with which other steps select it.
+const secondPolicy = "blog"
 
 // createPolicy bootstraps the cluster, creates the policy as the commit c0, and takes a snapshot. With the word
 // "early", the snapshot lacks the policy.
@@ -69,31 +80,42 @@ func (w *world) createPolicy(s step) {
 	}
 	w.bootstrapCluster(s.number("nodes", 1))
 	w.mustRun("cluster team acme --member alice.pub --key operator.key")
+	if s.has("open") {
+		w.mustRun("cluster close-after-loss --off --key operator.key")
+		w.model.staysOpen = true
+	}
 	if s.has("early") {
 		w.takeSnapshot(s)
 	}
-	usual := step{"add=alice,bob,carol,pipeline,sgx1,tdx1@fw1", "threshold=1"}
-	w.commits["c0"] = document{Policy: policyName}.withEdits(usual).withEdits(s)
-	writeFile(policyFile, w.commits["c0"].text())
-	w.mustRun("policy propose " + policyFile + " --key alice")
-	w.judgeCommand(signing{command: "policy propose", signer: "alice"})
+	w.proposeFirstFile(step{"add=alice,bob,carol,pipeline,sgx1,tdx1@fw1", "threshold=1"}, s)
+	if s.has(secondPolicy) {
+		w.model = newModel(w.model.clusterModel, "acme/"+secondPolicy)
+		w.models = append(w.models, w.model)
+		w.proposeFirstFile(step{"add=alice,bob,pipeline,sgx1", "threshold=1"}, nil)
+	}
 	if !s.has("early") {
 		w.takeSnapshot(s)
 	}
 }
 
-const policyFile = "policies/shop.yaml"
+func (w *world) proposeFirstFile(usual, edits step) {
+	m := w.model
+	m.commits["c0"] = document{Policy: m.name}.withEdits(usual).withEdits(edits)
+	writeFile(m.policyFile(), m.commits["c0"].text())
+	w.mustRun("policy propose " + m.policyFile() + " --key alice")
+	w.judgeCommand(signing{command: "policy propose", signer: "alice"})
+}
 
 // editedFile returns the commit that the option "from" names, or else the document in force, with the step's edits.
 func (w *world) editedFile(s step) document {
-	base, found := w.commits[s.option("from")]
+	base, found := w.model.commits[s.option("from")]
 	if !found {
 		base = w.model.current.document
 	}
 	return base.withEdits(s)
 }
 
-func (w *world) commitFile(s step) { w.commits[s.option("as")] = w.editedFile(s) }
+func (w *world) commitFile(s step) { w.model.commits[s.option("as")] = w.editedFile(s) }
 
 // signInTurn lets the step's signers run a command, until the policy changes. These words of the step vary that:
 //
@@ -109,7 +131,7 @@ func (w *world) signInTurn(s step, request map[string]any, args ...string) {
 	}
 	for _, signer := range s.list("by") {
 		if s.has("approve") && len(w.model.statements) > known {
-			args = []string{"policy", "approve", policyName, "--proposal", w.model.statements[known].hash}
+			args = []string{"policy", "approve", w.model.name, "--proposal", w.model.statements[known].hash}
 			request = nil
 		}
 		switch {
@@ -127,24 +149,24 @@ func (w *world) signInTurn(s step, request map[string]any, args ...string) {
 
 func (w *world) changeBuild(s step) {
 	constraint := newEntry(s.option("build")).constraint()
-	w.signInTurn(s, map[string]any{s.verb(): constraint}, "policy", s.verb(), policyName, constraint)
+	w.signInTurn(s, map[string]any{s.verb(): constraint}, "policy", s.verb(), w.model.name, constraint)
 }
 
 func (w *world) submitFile(s step) {
 	d := w.editedFile(s)
-	writeFile(policyFile, d.text())
+	writeFile(w.model.policyFile(), d.text())
 	if s.verb() == "apply" {
-		w.signInTurn(s, nil, "policy", "apply", "policies")
+		w.signInTurn(s, nil, "policy", "apply", w.model.policyFolder())
 		return
 	}
 	request := map[string]any{"document": d, "after": lastOf(w.model.history).hash}
-	w.signInTurn(s, request, "policy", "propose", policyFile)
+	w.signInTurn(s, request, "policy", "propose", w.model.policyFile())
 }
 
 func (w *world) answerProposal(s step) {
 	if waiting := w.model.waiting; len(waiting) > 0 {
 		proposal := waiting[s.number("pick", 0)%len(waiting)]
-		w.signInTurn(s, nil, "policy", s.verb(), policyName, "--proposal", proposal.hash)
+		w.signInTurn(s, nil, "policy", s.verb(), w.model.name, "--proposal", proposal.hash)
 	}
 }
 
@@ -152,28 +174,28 @@ func (w *world) changeKeys(s step) {
 	version := cmp.Or(s.option("version"), "1")
 	switch s.verb() {
 	case "rotate":
-		w.signInTurn(s, map[string]any{"rotate": true}, "key", "rotate", policyName)
+		w.signInTurn(s, map[string]any{"rotate": true}, "key", "rotate", w.model.name)
 	case "enable":
-		w.signInTurn(s, nil, "key", "enable", policyName)
+		w.signInTurn(s, nil, "key", "enable", w.model.name)
 	case "disable":
-		w.signInTurn(s, nil, "key", "disable", policyName, "--key-version", version)
+		w.signInTurn(s, nil, "key", "disable", w.model.name, "--key-version", version)
 	case "retire":
-		w.signInTurn(s, nil, "key", "retire", policyName, "--key-version", version, "--lose-data-unsafe")
+		w.signInTurn(s, nil, "key", "retire", w.model.name, "--key-version", version, "--lose-data-unsafe")
 	}
 }
 
 // newValueFile returns a file with the next value of the secret.
 func (w *world) newValueFile() string {
 	w.values++
-	writeFile("value", strings.Repeat("x", w.values))
+	writeFile("value", "N="+strings.Repeat("x", w.values))
 	return "value"
 }
 
 func (w *world) changeSecret(s step) {
-	args := []string{"secret", s.verb(), secretName}
+	args := []string{"secret", s.verb(), w.model.secretPath()}
 	file := w.newValueFile() // a deletion has a number too
 	if s.verb() == "put" {
-		args = append(args, "--file", file)
+		args = append(args, "--env-file", file)
 	}
 	if len(s.list("by")) > 1 {
 		args = append(args, "--out", "secret.request")
@@ -183,6 +205,7 @@ func (w *world) changeSecret(s step) {
 
 // signSecret lets the first signer run a command, and the others approve its request as the output tells them.
 func (w *world) signSecret(args, signers []string) {
+	w.secretSigners = nil
 	for _, file := range flagValues(args, "--out") {
 		check(os.RemoveAll(file))
 	}
@@ -199,6 +222,28 @@ func (w *world) loseJournal(s step) {
 	name := s.option("by")
 	if slices.Contains(keyNames, name) && !w.played[0].has("early") {
 		check(os.RemoveAll(name + ".journal"))
-		w.model.records[name] = newRecords()
+		for _, m := range w.models {
+			m.records[name] = newRecords()
+			m.records[name].begunAt = m.clock + 1
+		}
+	}
+}
+
+// confirmByHand uses the command that reads only its signer's journal. It reopens a closed policy, and confirms an open one.
+func (w *world) confirmByHand(s step) {
+	for _, signer := range s.list("by") {
+		w.runAs(signer, "policy", "registers", w.model.name, "--confirm")
+	}
+}
+
+// listWaiting is an approver's daily job, which saves the histories in their journal.
+func (w *world) listWaiting(s step) {
+	for _, signer := range s.list("by") {
+		output := w.runLine("policy list acme --waiting --key " + signer)
+		for _, m := range w.models {
+			if strings.Contains(output.text, "Waiting for the key") && slices.Contains(m.approvers(), signer) {
+				m.records[signer].witness(m.history)
+			}
+		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/adminapi"
+	"github.com/claviger/claviger/cmd/claviger/internal/guestimage"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/claviger/internal/operate"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -30,11 +31,12 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// world is a cluster with one policy, and the files of its people in the working directory.
+// world is a cluster with its policies, and the files of its people in the working directory.
 type world struct {
 	outcome
 	ctx          context.Context
-	model        *model
+	models       []*model
+	model        *model // of the policy that the present step is about
 	commandStart time.Time
 
 	hardware   *sim.World
@@ -42,14 +44,33 @@ type world struct {
 	machines   []*machine
 	observer   *client.Client
 	servers    map[string]func() // stops the 'claviger api' of a key
+	workloads  map[string]*workload
+	lastAsked  map[*model]string // the state of the policy when its workloads last ran
 	snapshot   string
 	snapshotAt int
 
-	commits   map[string]document
-	values    int      // the number of secret values so far
-	advised   result   // the last signer's command that has printed commands
-	skipped   []string // the ids that anybody has given to --skip
-	repairers []string // who has taken part in a whole repair since the last restore
+	values        int      // the number of secret values so far
+	secretSigners []string // of the write that is being signed
+	advised       result   // the last signer's command that has printed commands
+	skipped       []string // the ids that anybody has given to --skip
+}
+
+func newWorld() *world {
+	w := &world{servers: map[string]func(){}, workloads: map[string]*workload{}, lastAsked: map[*model]string{}}
+	w.model = newModel(&clusterModel{}, "acme/shop")
+	w.models = []*model{w.model}
+	w.firstSeen = map[string]int{}
+	w.events = map[string]bool{}
+	return w
+}
+
+// forEachPolicy calls f with each policy as w.model.
+func (w *world) forEachPolicy(f func()) {
+	defer func(present *model) { w.model = present }(w.model)
+	for _, m := range w.models {
+		w.model = m
+		f()
+	}
 }
 
 // outcome is what remains of a sequence.
@@ -110,12 +131,12 @@ func (o *outcome) noteEvent(name string, happened bool) {
 }
 
 var commandGroups = map[string]func(*cli.Streams) *cobra.Command{
-	"api": adminapi.Command, "cluster": operate.Command, "key": key.Command,
+	"api": adminapi.Command, "cluster": operate.Command, "guest": guestimage.Command, "key": key.Command,
 	"policy": policy.Command, "repair": repair.Command, "secret": secret.Command,
 }
 
 func runClaviger(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	env := []string{"CLAVIGER_SIM=world.json", "CLAVIGER_CLUSTER=lab", "HOME=."}
+	env := []string{"CLAVIGER_SIM=world.json", "CLAVIGER_CLUSTER=lab", "HOME=.", "PATH=" + os.Getenv("PATH")}
 	return clitest.Program(commandGroups[args[0]])(ctx, args, env, strings.NewReader(""), stdout, stderr)
 }
 
@@ -192,33 +213,57 @@ func (w *world) mustRun(line string) result {
 // runAs runs a command with a key, and judges whatever it has signed.
 func (w *world) runAs(signer string, args ...string) result {
 	r := w.runCommand(slices.Concat(args, []string{"--key", signer}))
-	s := signing{command: r.commandName(), signer: signer, warnings: r.warnings()}
-	for _, id := range flagValues(args, "--repeat") {
-		if st := w.model.findStatement(id); st != nil {
-			s.repeats = append(s.repeats, st)
+	w.skipped = append(w.skipped, without(flagValues(args, "--skip"), w.skipped)...)
+	w.forEachPolicy(func() {
+		line := strings.Join(args, " ")
+		namesOther := func(m *model) bool {
+			return m != w.model && (strings.Contains(line, m.name) || strings.Contains(line, m.statements[0].hash))
 		}
-	}
-	for _, match := range listedStep.FindAllStringSubmatch(r.text, -1) {
-		s.steps = append(s.steps, w.model.findStatement(match[1]))
-	}
-	givenUp := flagValues(args, "--skip")
-	w.skipped = append(w.skipped, without(givenUp, w.skipped)...)
-	if s.command == "policy reject" && r.ok {
-		givenUp = flagValues(args, "--proposal")
-	}
-	for _, id := range givenUp {
-		w.model.giveUp(signer, w.model.findStatement(id))
-	}
-	if args[0] != "secret" {
-		w.judgeCommand(s)
-	} else if r.ok {
-		w.judgeSecretWrite(s)
-	}
+		if !slices.ContainsFunc(w.models, namesOther) {
+			w.judgeResult(r)
+		}
+	})
 	if len(printedCommands(r.text)) > 0 {
 		w.advised = r
 		w.noteEvent("a refusal", !r.ok)
 	}
 	return r
+}
+
+// judgeResult judges what a command has done to the policy w.model.
+func (w *world) judgeResult(r result) {
+	m := w.model
+	s := signing{command: r.commandName(), signer: r.signer(), warnings: r.warnings()}
+	for _, id := range flagValues(r.args, "--repeat") {
+		if st := m.findStatement(id); st != nil {
+			s.repeats = append(s.repeats, st)
+		}
+	}
+	for _, match := range listedStep.FindAllStringSubmatch(r.text, -1) {
+		s.steps = append(s.steps, m.findStatement(match[1]))
+	}
+	givenUp := flagValues(r.args, "--skip")
+	if s.command == "policy reject" && r.ok {
+		givenUp = flagValues(r.args, "--proposal")
+	}
+	for _, id := range givenUp {
+		m.giveUp(s.signer, m.findStatement(id))
+	}
+	readsNoJournals := s.command == "policy reopen" || s.command == "policy registers"
+	m.truth.waived = m.truth.waived || readsNoJournals || slices.Contains(r.args, "--without-journal")
+	switch r.args[0] {
+	case "secret":
+		if r.ok {
+			w.judgeSecretWrite(s)
+		}
+	case "guest":
+		w.judgeCommand(s)
+		w.secretSigners = nil
+		w.noteSecretWrite(s.signer)
+	default:
+		w.judgeCommand(s)
+		m.noteShown(r.text)
+	}
 }
 
 // sighting is a statement with the signatures that it has in one place.
@@ -233,6 +278,7 @@ func (w *world) judgeCommand(s signing) {
 	own := m.records[s.signer]
 	isRepair := s.command == "repair"
 	waited := m.waiting
+	known := m.history
 	inCluster := w.observePolicy(isRepair)
 	m.noteWithdrawals(s, without(waited, m.waiting))
 	seen := inCluster
@@ -253,15 +299,18 @@ func (w *world) judgeCommand(s signing) {
 			own.lastWrite = m.clock
 		}
 	}
+	for _, st := range inCluster {
+		if st.appliedAt == m.clock && !slices.Contains(known, st.statement) {
+			m.noteApplied(st.statement, st.by)
+		}
+	}
 	for _, st := range signed {
 		w.report(m.judgeSignature(s, st)...)
 		w.noteEvent("a signature by "+s.command, true)
 		w.noteEvent("a repair", isRepair && st.appliedAt > 0 && st.Kind != "move-holders")
 	}
 	if len(signed) > 0 {
-		for _, st := range m.history {
-			own.witnessed[st] = true
-		}
+		own.witness(m.history)
 	}
 }
 
@@ -269,12 +318,23 @@ func (w *world) judgeSecretWrite(s signing) {
 	m := w.model
 	w.report(m.judgeSignature(s, &statement{Kind: "secret", result: m.current})...)
 	w.noteEvent("a signature by "+s.command, true)
+	w.noteSecretWrite(s.signer)
+}
+
+// noteSecretWrite notes a signature for the secret, and the write if it has taken effect.
+func (w *world) noteSecretWrite(signer string) {
+	m := w.model
+	w.secretSigners = append(w.secretSigners, signer)
 	before := m.secret
 	version := w.observeSecret()
 	if m.secret != before {
 		m.secretWrites = append(m.secretWrites, secretWrite{version, m.clock})
-		m.records[s.signer].secret = w.values
-		m.records[s.signer].lastWrite = m.clock
+		m.records[signer].secret = w.values
+		m.records[signer].lastWrite = m.clock
+	}
+	isDeletionOfLostValue := version > 0 && m.secret == 0 && m.truth.secret > 0 && before == 0
+	if m.secret != before || isDeletionOfLostValue {
+		m.noteWrite(w.values, w.secretSigners)
 	}
 }
 
@@ -290,6 +350,10 @@ func (w *world) stopClients() {
 		stop()
 	}
 	clear(w.servers)
+	for _, running := range w.workloads {
+		running.client.Close()
+	}
+	clear(w.workloads)
 }
 
 // observePolicy copies the cluster's state into the model.
@@ -297,7 +361,7 @@ func (w *world) observePolicy(byRepair bool) (seen []sighting) {
 	m := w.model
 	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 	defer cancel()
-	p, err := w.observer.Policy(ctx, policyName)
+	p, err := w.observer.Policy(ctx, m.name)
 	m.epoch = w.observer.Epoch()
 	m.waiting = nil
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeNotFound {
@@ -332,29 +396,34 @@ func (w *world) observeFile(path string) (seen []sighting) {
 		var line struct {
 			Entry struct {
 				Time       time.Time
+				Policy     string
 				Statement  string
 				Signatures [][]byte
 			}
 		}
 		check(json.Unmarshal([]byte(text), &line))
-		if e := line.Entry; e.Statement != "" && !e.Time.Before(w.commandStart) {
+		if e := line.Entry; e.Statement != "" && e.Policy == w.model.statements[0].hash && !e.Time.Before(w.commandStart) {
 			seen = append(seen, sighting{w.model.noteStatement(e.Statement, true), ownersOf(e.Signatures)})
 		}
 	}
 	return seen
 }
 
-const secretName = policyName + "/db"
+// secretName is the secret that 'guest publish' writes too.
+const secretName = "env"
 
-// observeSecret copies the number of the secret's value, which is its length, into the model.
+// emptyValue is the secret without the letters that give its number.
+const emptyValue = `{"N":""}`
+
+// observeSecret copies the number of the secret's value, which is the length of its variable, into the model.
 func (w *world) observeSecret() (version int) {
 	var info struct{ Version, Size int }
 	if w.values > 0 && w.model.hasPolicy() {
-		if r := w.runLine("secret show " + secretName + " --json --key " + w.model.approvers()[0]); r.ok {
+		if r := w.runLine("secret show " + w.model.secretPath() + " --json --key " + w.model.approvers()[0]); r.ok {
 			check(json.Unmarshal([]byte(r.stdout), &info))
 		}
 	}
-	w.model.secret = info.Size
+	w.model.secret = max(0, info.Size-len(emptyValue))
 	return info.Version
 }
 
@@ -362,6 +431,6 @@ func (w *world) isConfirmed() bool {
 	if !w.model.hasPolicy() {
 		return false
 	}
-	request := api.RegisterCountRequest{Constraint: "POLICY:" + w.model.statements[0].hash}
+	request := api.RegisterCountRequest{Constraint: w.model.constraint()}
 	return must(w.observer.CountRegisters(w.ctx, request)).Confirmed
 }

@@ -199,4 +199,7 @@ func (c *Cluster) Lose(lost func()) {
 		}
 	}
 	c.nodes = Must(simcluster.RestartWithLoss(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+	if err := c.nodes.Operate(context.Background(), &api.CloseAfterLoss{}); err != nil { // the policy is open, but unconfirmed
+		c.t.Fatal(err)
+	}
 }

@@ -150,6 +150,9 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 	if len(c.Seen) > wire.MaxMarks {
 		return nil, wire.Refuse(wire.CodeBadArguments, "a call can include at most %d saved states", wire.MaxMarks)
 	}
+	if refused := p.pool.RefusalIfPaused(); refused != nil {
+		return nil, refused
+	}
 	if err := p.site.Away(); err != nil { // the database or the cluster is known to be unreachable
 		return nil, err
 	}

@@ -39,6 +39,7 @@ type Config struct {
 	Keys              *keyring.Ring
 	Local             *site.Single
 	Calls             *status.Calls
+	Paused            func() error // may be nil
 	// Opened is called when a store has been opened, with the oldest key version that the project still needs.
 	Opened func(store string, needs uint64)
 }

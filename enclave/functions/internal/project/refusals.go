@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -43,6 +44,17 @@ func NotFound(id wire.ProjectID) *wire.CallError {
 func (pl *Pool) Refusal(id wire.ProjectID, err error) *wire.CallError {
 	projectSite, _ := pl.SiteOf(id)
 	return newProject(pl, projectSite, id).refusalFor(err)
+}
+
+// RefusalIfPaused returns the refusal for a request that must not start now, or nil.
+func (pl *Pool) RefusalIfPaused() *wire.CallError {
+	if pl.Paused == nil {
+		return nil
+	}
+	if err := pl.Paused(); err != nil {
+		return wire.Refuse(wire.CodeBusy, "%v", err)
+	}
+	return nil
 }
 
 // refusalFor converts an error into a refusal for the caller, and logs the errors that concern the operator. Error
@@ -86,6 +98,10 @@ func (p *Project) refusalFor(err error) *wire.CallError {
 		p.warnOnError("a project cannot get its key", err)
 		return wire.Refuse(wire.CodeBusy,
 			"the cluster may have lost the version of the project's key. Ask the approvers of the host's policy to run 'claviger repair'")
+	case p.site.Shared() && refusal.RepairOf(err) != refusal.NoRepair:
+		p.warnOnError("a project waits for the repair of the cluster", err)
+		return wire.Refuse(wire.CodeBusy,
+			"the cluster was restored, and waits for its repair. Ask the approvers of the host's policy to finish 'claviger repair'")
 	case is(persist.ErrLostRotation):
 		p.warnOnError("a project needs a later key version than the cluster has", err)
 		return wire.LostRotation()

@@ -16,6 +16,9 @@ import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, 
  * @property {boolean} [majority] Present only while the cluster has no leader. It is false if too few voters are left for a quorum.
  * @property {number} survives_loss_of
  * @property {boolean} [leave_on_stop]
+ * @property {boolean} [close_after_loss]
+ * @property {number} [unconfirmed_policies]
+ * @property {number} [closed_policies]
  * @property {string} [lone_voter] The slot of the only voter, if there are several slots.
  * @property {Member[]} members
  * @property {FirmwareRisk} [firmware_risk]
@@ -165,6 +168,20 @@ function describeFaultTolerance(cluster) {
 	return 'The next loss stops the cluster.';
 }
 
+/** @param {Cluster} cluster */
+function describeRepairs(cluster) {
+	if (!cluster.unconfirmed_policies) return '';
+	const waiting = formatCount(cluster.unconfirmed_policies, 'policy awaits', 'policies await');
+	return el('p', 'bad', `${waiting} the repair after a restore. Closed, and releasing nothing: ${cluster.closed_policies ?? 0}.`);
+}
+
+/** @param {Cluster} cluster */
+function adviseClosing(cluster) {
+	if (cluster.close_after_loss) return '';
+	return el('p', 'care', 'After a restore that loses a revocation, the revoked build would obtain keys. The operators prevent that with ',
+		el('code', '', 'claviger cluster close-after-loss --on'), '.');
+}
+
 /** @param {...(Node | string)} children */
 const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
@@ -182,12 +199,13 @@ export async function showCluster() {
 		Epoch: String(cluster.epoch),
 		Voters: String(cluster.members.filter((member) => member.voter).length),
 		'Leave on stop': cluster.leave_on_stop ? 'on' : 'off',
+		'Close after loss': cluster.close_after_loss ? 'on' : 'off',
 		Log: formatCount(cluster.log_size, 'entry', 'entries'),
 		Id: el('code', '', cluster.cluster_id),
 	});
-	updateTile(clusterState(cluster, health), el('p', 'quiet', summary));
+	updateTile(clusterState(cluster, health), el('p', 'quiet', summary), describeRepairs(cluster));
 	updateSection('cluster',
-		el('div', 'card', clusterState(cluster, health), el('p', '', summary), figures),
+		el('div', 'card', clusterState(cluster, health), el('p', '', summary), describeRepairs(cluster), adviseClosing(cluster), figures),
 		el('h2', '', 'Nodes'),
 		nodeTable(cluster.members, health, now),
 		el('h2', '', 'Operators'),

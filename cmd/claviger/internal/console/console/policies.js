@@ -43,6 +43,7 @@ import {
  * @property {Statement[]} history
  * @property {Statement[]} open
  * @property {boolean} [unconfirmed]
+ * @property {boolean} [closed]
  */
 /**
  * @typedef {object} Inventory The key versions of a policy, and the builds that have obtained them.
@@ -304,6 +305,7 @@ async function showPolicy(name) {
 	updateSection('policy',
 		el('h2', '', policy.name),
 		policy.unconfirmed ? el('p', 'bad', 'Unconfirmed: a recovery may have lost changes, even revocations.') : '',
+		policy.closed ? el('p', 'bad', 'Closed: it releases no keys until its approvers have reopened it with claviger repair.') : '',
 		el('div', 'card', list(policy.says.map(withShortIDs)), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(policy.constraint)),
 		effectsProblem ? el('p', 'bad', effectsProblem) : '',
 		...policy.open.map((proposal) => proposalCard(proposal, details)),

@@ -1,0 +1,131 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	maxUintSize    = 9                      // bytes of an encoded uint64
+	maxClosingSize = 16 + 20*MaxGenerations // bytes of an encoded closing
+)
+
+// ErrClosed refuses a statement that must wait until a policy has been reopened.
+var ErrClosed = errors.New("state: the policy is closed, because a recovery has lost entries")
+
+func closedError(p *Policy) error {
+	return fmt.Errorf("%w. Its approvers must first reopen it with 'claviger repair %s', of release 0.14.0 or later", ErrClosed, p.Name)
+}
+
+// closing is what the state has about losses from LevelClosing on.
+type closing struct {
+	_         struct{} `cbor:",toarray"`
+	Enabled   bool     // see api.CloseAfterLoss
+	Sequences []sequenceAtLoss
+}
+
+// sequenceAtLoss tells which statements of the operators a recovery has lost: those of earlier epochs with at least the number Next.
+type sequenceAtLoss struct {
+	_           struct{} `cbor:",toarray"`
+	Epoch, Next uint64
+}
+
+// isClosed reports whether a policy must release nothing, because its document may lack a revocation. A policy that was confirmed
+// while the setting was off stays open.
+func (d *data) isClosed(p *Policy) bool {
+	return d.closing.Enabled && p.reopened < d.secrets.lossEpoch && !d.secretsConfirmed(p.ID)
+}
+
+// IsClosed reports whether a policy waits for its approvers to reopen it. p may be older than the state, and then counts as
+// closed if it has been reopened since.
+func (m *Machine) IsClosed(p *Policy) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.data.isClosed(p)
+}
+
+// ConfirmedEpoch returns the last epoch in which people confirmed all registers of a binding, or 0.
+func (m *Machine) ConfirmedEpoch(binding [32]byte, governed bool) uint64 {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	row, _ := m.data.registers.findBinding(binding, governed)
+	return m.data.registers.lastConfirmedEpoch(&row)
+}
+
+// Losses returns the recoveries that have lost entries, oldest first.
+func (m *Machine) Losses() (list []api.LossyRecovery) {
+	d := m.frozenData()
+	next := map[uint64]uint64{}
+	for _, s := range d.closing.Sequences {
+		next[s.Epoch] = s.Next
+	}
+	for _, l := range d.holds.losses {
+		list = append(list, api.LossyRecovery{Epoch: l.Epoch, NextSequence: next[l.Epoch]})
+	}
+	return list
+}
+
+// countedRepairs is the result of OpenRepairs for one value of Machine.signedChanges.
+type countedRepairs struct{ signedChanges, unconfirmed, closed uint64 }
+
+// OpenRepairs counts the policies that await their confirmation after a loss, and those among them that are closed. Anybody can
+// ask for the cluster's status, so it counts again only after people have signed something.
+func (m *Machine) OpenRepairs() (unconfirmed, closed uint64) {
+	m.mu.RLock()
+	d := m.data
+	counted := &countedRepairs{signedChanges: m.signedChanges}
+	m.mu.RUnlock()
+	if d.secrets.lossEpoch == 0 {
+		return 0, 0
+	}
+	if last := m.repairs.Load(); last != nil && last.signedChanges == counted.signedChanges {
+		return last.unconfirmed, last.closed
+	}
+	_ = d.policies.forEach(func(p *Policy) error {
+		if !d.secretsConfirmed(p.ID) {
+			counted.unconfirmed++
+		}
+		if d.isClosed(p) {
+			counted.closed++
+		}
+		return nil
+	})
+	m.repairs.Store(counted)
+	return counted.unconfirmed, counted.closed
+}
+
+func (d *data) writeClosing(w io.Writer) (int64, error) {
+	if d.level < LevelClosing {
+		return 0, nil
+	}
+	out := newValueWriter(w)
+	out.write(d.closing)
+	return out.flush()
+}
+
+// restoreClosing needs the policies to be restored first.
+func (d *data) restoreClosing(src *snapshotReader) error {
+	if d.level < LevelClosing {
+		return nil
+	}
+	if err := src.readValue(maxClosingSize, &d.closing); err != nil {
+		return err
+	}
+	d.closing.Sequences = orNil(d.closing.Sequences)
+	var previous uint64
+	for _, s := range d.closing.Sequences {
+		if s.Epoch <= previous || s.Epoch > d.epoch || s.Next == 0 || s.Next > d.adminSequence+1 {
+			return errors.New("the list of losses is inconsistent")
+		}
+		previous = s.Epoch
+	}
+	return d.policies.forEach(func(p *Policy) error {
+		if p.reopened > d.epoch {
+			return fmt.Errorf("policy %s: it was reopened in an epoch that has not begun", p.Name)
+		}
+		return nil
+	})
+}

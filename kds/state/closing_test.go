@@ -1,0 +1,101 @@
+package state
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func signedByQuorum(t *testing.T, m *Machine, kind govern.Kind) *Govern {
+	return approvedBy(t, nextPolicyStatement(t, m, kind, func(*govern.Statement) {}), alice, bob)
+}
+
+// expectStanding checks the policy acme/orders, also after a snapshot.
+func expectStanding(t *testing.T, when string, m *Machine, wantUnconfirmed, wantClosed uint64) {
+	t.Helper()
+	for _, m := range []*Machine{m, restoreCopy(t, m)} {
+		unconfirmed, closed := m.OpenRepairs()
+		if unconfirmed != wantUnconfirmed || closed != wantClosed || m.IsClosed(ordersPolicy(t, m)) != (wantClosed > 0) {
+			t.Errorf("%s: %d policies are unconfirmed and %d closed, want %d and %d", when, unconfirmed, closed, wantUnconfirmed, wantClosed)
+		}
+	}
+}
+
+func TestPolicyIsClosedFromALossUntilItsReopening(t *testing.T) {
+	t.Parallel()
+	m := recoverAndClose(t, machineWithPolicy(t), "")
+	expectStanding(t, "after a recovery without a loss", m, 0, 0)
+	m = recoverAndClose(t, m, api.AcceptEntriesSentence)
+	expectStanding(t, "after a loss", m, 1, 1)
+	m = recoverAndClose(t, m, "")
+	expectStanding(t, "after a further power cut", m, 1, 1)
+
+	expectRejected(t, "a confirmation", m, signedByQuorum(t, m, govern.ConfirmRegisters), ErrClosed)
+	expectRejected(t, "a new value", m, secretEntry(t, m, "db", 1), ErrClosed)
+	p := ordersPolicy(t, m)
+	if err := m.data.checkPolicyUnchanged(p.ID, p.Last); err == nil {
+		t.Error("Apply accepts a decision that a lagging node has made under the closed policy")
+	}
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.Reopen, func(*govern.Statement) {}), alice))
+	expectStanding(t, "with one of two signatures", m, 1, 1)
+
+	reopening := signedByQuorum(t, m, govern.Reopen)
+	for range 2 { // the second is a client's retry
+		mustApply(t, m, reopening)
+		expectStanding(t, "after the reopening", m, 1, 0)
+	}
+	if ordersPolicy(t, m).Last != p.Last {
+		t.Error("the reopening has joined the history, which earlier releases could then not read")
+	}
+	mustApply(t, m, secretEntry(t, m, "db", 1))
+	expectStanding(t, "after a power cut", recoverAndClose(t, m, ""), 1, 0)
+
+	m = recoverAndClose(t, m, api.AcceptEntriesSentence)
+	expectRejected(t, "the reopening of the earlier loss", m, reopening, ErrEpoch)
+	expectStanding(t, "after a second loss", m, 1, 1)
+	mustApply(t, m, signedByQuorum(t, m, govern.Reopen))
+	mustApply(t, m, signedByQuorum(t, m, govern.ConfirmRegisters))
+	expectStanding(t, "after the confirmation", m, 0, 0)
+}
+
+func TestReopeningHoldsOnlyForTheDocumentThatWasRead(t *testing.T) {
+	t.Parallel()
+	m := recoverAndClose(t, machineWithPolicy(t), api.AcceptEntriesSentence)
+	reopening := signedByQuorum(t, m, govern.Reopen)
+	freeze := func(d *govern.Document) { d.Frozen = true }
+	mustApply(t, m, approvedBy(t, changeStatement(t, m, policyDocument(4, freeze)), alice, bob))
+	expectRejected(t, "the reopening of the earlier document", m, reopening, ErrOvertaken)
+	mustApply(t, m, signedByQuorum(t, m, govern.Reopen))
+	expectStanding(t, "after the reopening of a frozen policy", m, 1, 0)
+}
+
+func TestReplayedCreationIsClosed(t *testing.T) {
+	t.Parallel()
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	mustOperate(t, m, acmeTeam(alice))
+	m = recoverAndClose(t, m, api.AcceptEntriesSentence)
+	mustApply(t, m, approvedBy(t, createStatement(t, policyDocument(3)), alice))
+	expectStanding(t, "after the creation", m, 1, 1)
+}
+
+func TestOperatorsChooseWhetherPoliciesClose(t *testing.T) {
+	t.Parallel()
+	m := machineWithPolicyAt(t, LevelClosing-1)
+	enable := &api.CloseAfterLoss{Enabled: true}
+	expectRejected(t, "the setting below its level", m, operatorSigned(adminStatement(t, m, enable)), ErrStatement)
+	expectRejected(t, "a reopening below its level", m, signedByQuorum(t, m, govern.Reopen), ErrStatement)
+
+	m = recoverAndClose(t, m, api.AcceptEntriesSentence)
+	expectStanding(t, "after a restore from a state without the setting", m, 1, 0)
+	if got, want := m.Losses(), []api.LossyRecovery{{Epoch: 2, NextSequence: 2}}; !slices.Equal(got, want) {
+		t.Errorf("losses = %v, want %v", got, want)
+	}
+	mustOperate(t, m, enable)
+	expectStanding(t, "with the setting", m, 1, 1)
+	mustOperate(t, m, &api.CloseAfterLoss{Enabled: false})
+	mustApply(t, m, signedByQuorum(t, m, govern.ConfirmRegisters))
+	mustOperate(t, m, enable)
+	expectStanding(t, "after a confirmation without the setting", m, 0, 0)
+}
