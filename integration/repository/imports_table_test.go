@@ -147,7 +147,7 @@ var importTable = map[string]rule{
 	"internal/platform/gramine":     {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
 	"internal/platform/addressbook": {may: []string{"kds/api"}},
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api"}},
-	"internal/lifecycle/outage":     {may: []string{"kds/api", "kds/client", "internal/readiness"}},
+	"internal/lifecycle/outage":     {may: []string{"kds/api", "kds/client", "internal/readiness", "internal/refusal"}},
 	"internal/lifecycle/holder": {may: []string{
 		"attest/ratls", "enclave/seal", "internal/platform", "internal/platform/addressbook", "kds/client",
 	}},
@@ -367,6 +367,7 @@ var importTable = map[string]rule{
 		"enclave/functions/internal/wire", "enclave/persist", "internal/lifecycle/stores",
 	}},
 	"enclave/functions/internal/project": {may: []string{
+		"internal/refusal",
 		"enclave/functions/egress", "enclave/functions/engine", "enclave/functions/internal/callers",
 		"enclave/functions/internal/catalog", "enclave/functions/internal/engineapi",
 		"enclave/functions/internal/history", "enclave/functions/internal/keyring",
@@ -539,7 +540,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/guestlogs": groupRule("cmd/internal/container", "cmd/internal/container/logapi"),
 	"cmd/claviger/internal/guestimage": groupRule(
 		"cmd/claviger/internal/cluster",
-		"cmd/claviger/internal/guestlogs",
+		"cmd/claviger/internal/guestlogs", "cmd/claviger/internal/history",
 		"cmd/claviger/internal/compose", "cmd/claviger/internal/secretscan", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
 		"cmd/claviger/internal/policy", "cmd/claviger/internal/secret", "cmd/internal/container", "deploy",
 	),
