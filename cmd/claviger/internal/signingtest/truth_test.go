@@ -34,10 +34,10 @@ func (m *model) noteApplied(st *statement, signers []string) {
 	if st.byRepair && !st.chosen {
 		return
 	}
+	usurper, isUsurped := m.findUsurper("approver", signers) // first, because a signer may sign their own removal
 	for _, r := range st.removes {
 		m.truth.withheld[r] = withholding{removal: st, of: r}
 	}
-	usurper, isUsurped := m.findUsurper("approver", signers)
 	for _, r := range st.adds {
 		if !isUsurped {
 			delete(m.truth.withheld, r)
