@@ -213,7 +213,8 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 	}
 
 	incomplete := len(p.Steps) > 0 || c.report.blocksConfirmation()
-	if c.confirm && incomplete {
+	onlyReopens := len(p.Steps) == 0 && c.mayReopen(p) // lost secrets can be written again only afterwards
+	if c.confirm && incomplete && !onlyReopens {
 		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them. " +
 			"If another approver has written a file with --out, add --with FILE, which may settle them")
 	}
