@@ -95,7 +95,7 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	for _, step := range []struct { // Alice signs offline. Her second signature below changes nothing.
 		line, says string
 	}{
-		{accept + " --out accept.json", "claviger policy submit accept.json accept.json.sig --accept-all BACKUP"},
+		{accept + " --out accept.json", "claviger policy submit accept.json accept.json.sig --journal KEY.journal --accept-all BACKUP"},
 		{"ssh-keygen -Y sign -n claviger-v1 -f alice accept.json", ""},
 		{"claviger policy submit accept.json accept.json.sig", "specify the same one with --accept-all"},
 		{"claviger policy submit accept.json accept.json.sig --accept-all data/backup.json", "Approvals still needed: 1"},

@@ -87,6 +87,7 @@ func (a *auditSite) restoreSnapshot() error {
 // checkRestoredTrail wants the line that has the number of a lost one, although the cursor has passed that number.
 func (a *auditSite) checkRestoredTrail() error {
 	err := errors.Join(
+		a.claviger(nil, signed([]string{"repair", shop}, "alice", "bob")...),
 		a.claviger(nil, signed([]string{"repair", shop, "--confirm"}, "alice", "bob")...),
 		a.obtainKey("kept"),
 		a.wantRefusal("recovered", "--grant", "first.grant", "--cursor", "cursor"),

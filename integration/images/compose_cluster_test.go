@@ -40,6 +40,7 @@ func (c *composeSite) restoreCluster() {
 	c.cluster.Kill()
 	c.startEmptyNode("second")
 	mustFind(c.t, c.runCommand("claviger cluster restore ../lab ../last.zip --share-key ../share.key --yes"+devOperator), `(RESTORED)`)
+	c.runAfter(typesYes, "claviger repair dev/notes --cluster ../lab/cluster.json"+devApprover)
 	c.runAfter(typesYes, "claviger repair dev/notes --confirm --cluster ../lab/cluster.json"+devApprover)
 }
 

@@ -241,6 +241,7 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	put("new", "changed", "forgotten", "added")
 	env.mustRunClaviger("secret", "delete", u.secretPath("deleted"), "--key", "writer")
 	env.recoverWith(false, "--source", "c", "--accept-lost-entries")
+	env.mustRunClaviger("policy", "reopen", n.policyName(), "--key", "approver")
 
 	const unconfirmed = "a recovery has lost entries"
 	for _, name := range []string{"changed", "forgotten", "deleted", "added"} {

@@ -481,9 +481,11 @@ func (p *planner) restoreDisabling() {
 		wanted = min(in.disable.Counter, p.counter-1) // the newest version cannot be disabled
 	}
 	retired := p.lostRetiredVersion()
-	if in.enable.isLost() && max(wanted, retired) < disabled {
+	enablesOnlyRetired := p.retired != nil && p.retired.Counter >= disabled
+	if in.enable.isLost() && wanted < disabled && !enablesOnlyRetired {
 		p.addStep(in.enable, govern.Statement{Kind: govern.EnableKeys}, "")
 		disabled = 0
+		retired = 0 // the host could drop a disable that follows, so the gate must ask about the enable
 	}
 	withheld := max(disabled, p.history.Policy.Retired)
 	wasUndone := in.disable.isLost() || slices.ContainsFunc(p.Usurped, func(s Step) bool { return s.Kind == govern.EnableKeys })

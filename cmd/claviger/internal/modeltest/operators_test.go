@@ -58,6 +58,7 @@ type operators struct{ operatorView }
 
 // repairReport is the output of 'claviger repair --json'.
 type repairReport struct {
+	Closed    bool
 	Questions []struct {
 		ID   string
 		Kind govern.Kind
@@ -120,7 +121,7 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 		}
 		for _, task := range report.Todo {
 			switch {
-			case task.ID == "":
+			case task.ID == "", task.Kind == "secret" && report.Closed:
 				continue
 			case task.Kind == "handover" && !tried[task.ID]:
 				o.offerAgain(task.Code, task.Name)

@@ -111,7 +111,7 @@ func TestRestoreLocksNoFunctionHostOut(t *testing.T) {
 
 	l.replaceMachines("a")
 	out := l.wantOutput(0, "fn has started with an earlier cluster file", restoreOf("monday.zip")+asAlice+asBob)
-	l.mustMatch(out, `(A build whose revocation was lost can obtain keys)`)
+	l.mustMatch(out, `(claviger repair --all)`)
 	host.wantMinimums(2, 1)
 	l.wantRestarts("")
 

@@ -69,7 +69,7 @@ func TestErrorOfANewPolicysStoreHasTheConfirmation(t *testing.T) {
 
 func TestCreationAfterALossPrintsTheConfirmation(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.loseChanges(true, func() {})
 		created := s.mustRun(s.allowCommand("new")+" --key alice", "are blocked")
 		withoutKey, _, _ := strings.Cut(printedCommand(created), " --key ")

@@ -70,7 +70,7 @@ func TestAllRepairsFourPoliciesWithSevenCommands(t *testing.T) {
 
 func TestAllAsksTheLastSignerBeforeTheUser(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(true, func() { s.proposeAndApprove("key rotate acme/shop") })
 		out := s.mustRun("repair --all --key alice --out repair.json", "may settle the questions")
@@ -81,7 +81,7 @@ func TestAllAsksTheLastSignerBeforeTheUser(t *testing.T) {
 
 func TestAllContinuesAfterAFailure(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		for _, name := range []string{"acme/a", "acme/b", "acme/c"} {
 			s.setBuilds(name, "new")
 		}
@@ -100,7 +100,7 @@ func TestAllContinuesAfterAFailure(t *testing.T) {
 
 func TestAllPassesOnThePoliciesOfOthers(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.setBuilds("acme/a", "new")
 		d := documentAllowing("new")
 		d.Approvers.Keys = []string{governtest.New(1).Text(), governtest.New(3).Text()}

@@ -14,7 +14,7 @@ import (
 
 func TestFileOfAnotherPolicyCountsAsNoJournal(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		proposeForOneOfTwo := func(name string, builds ...string) string {
 			d := documentAllowing(builds...)
 			d.Policy = name
@@ -141,7 +141,7 @@ func TestSurveyPrintsTheJournalsOfEachPolicy(t *testing.T) {
 // Alice is away with her journal, and the third approver has never signed. The other two follow only the printed commands.
 func TestRepairWhileAnApproverIsAway(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		proposeForTwoOfThree := func(builds ...string) string {
 			d := documentAllowing(builds...)
 			d.Approvers.Keys = append(d.Approvers.Keys, governtest.New(3).Text()+" carol")
@@ -157,7 +157,9 @@ func TestRepairWhileAnApproverIsAway(t *testing.T) {
 		out = s.mustRun(carolsCommand+" --confirm", "More approvers must sign")
 		s.expectExit(1, printedRepair(out, "bob"), "who has never signed", "--without-journal NAME")
 		upToTheName, _, _ := strings.Cut(s.output.String(), "NAME")
-		s.mustRun(printedRepair(upToTheName, "bob")+"carol", "The policy is confirmed")
+		_, afterTheName, _ := strings.Cut(s.output.String(), "NAME")
+		flags, _, _ := strings.Cut(afterTheName, "\n")
+		s.mustRun(printedRepair(upToTheName, "bob")+"carol"+flags, "The policy is confirmed")
 		if s.requestKey("old", 1) != "" || s.requestKey("new", 1) == "" {
 			s.t.Errorf("after the repair, want a key only for the new build:\n%s", &s.output)
 		}

@@ -112,6 +112,14 @@ func withCluster(t *testing.T, test func(s *testCluster)) {
 	})
 }
 
+// withoutClosing is like withCluster, for a cluster whose policies stay open after a loss, as in one from release 0.13.0.
+func withoutClosing(t *testing.T, test func(s *testCluster)) {
+	withCluster(t, func(s *testCluster) {
+		panicOnError(s.nodes.Operate(s.t.Context(), &api.CloseAfterLoss{Enabled: false}))
+		test(s)
+	})
+}
+
 func (s *testCluster) tryCommand(ctx context.Context, line string) (stdout, stderr string, code int) {
 	var out, errText bytes.Buffer
 	program := clitest.Program(Command, cluster.Command, key.Command, policy.Command, secret.Command)

@@ -44,7 +44,7 @@ func TestAdviceToSignAgainWorksOnTheSameDay(t *testing.T) {
 
 func TestAbsentApproverLearnsHowToSettleASkippedStep(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
 		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
 		const others = " --key bob --key mallory"

@@ -121,13 +121,13 @@ func TestKeptRemovalSparesOtherFirmware(t *testing.T) {
 
 func TestLostPolicyWithARetirementReturns(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("new"))
 			s.proposeAndApprove("key rotate acme/shop")
 			s.proposeAndApprove("key retire acme/shop --counter 1")
 		})
-		s.mustRun("repair acme/shop"+bothKeys, "applied 3 of 3", "NOT in force")
+		s.mustRun("repair acme/shop"+bothKeys, "applied 4 of 4", "disables key versions up to 1", "NOT in force")
 	})
 }
 
@@ -150,9 +150,9 @@ func TestRepairDoesNotEnableARetiredVersion(t *testing.T) {
 	})
 }
 
-func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
+func TestLostPolicyReturnsWithoutItsRetiredVersion(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		var newest string
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("new"))
@@ -163,23 +163,21 @@ func TestAdviceForALostPolicyKeepsThePolicy(t *testing.T) {
 			s.proposeAndApprove("key retire acme/shop --counter 1")
 			s.proposeAndApprove("key enable acme/shop")
 		})
-		tasks := s.runRepair("acme/shop" + bothKeys).Tasks
-		if len(tasks) == 0 {
-			t.Fatal("the repair has asked for no decision")
+		if tasks := s.runRepair("acme/shop" + bothKeys).Tasks; len(tasks) > 0 {
+			t.Errorf("the repair asks for a decision, whose wrong answer would give up the policy: %v", tasks)
 		}
-		if advice := strings.Join(tasks[0].Says, "\n"); strings.Contains(advice, "--skip") {
-			t.Errorf("the advice would give up the policy: %s", advice)
+		if s.requestKey("new", 1) != "" {
+			t.Error("the retired version is released again")
 		}
-		s.runRepair("acme/shop --repeat " + tasks[0].ID.String() + bothKeys)
 		if got := s.requestKey("new", 3); got != newest {
-			t.Errorf("after the advised repair, version 3 = %q, want %q", got, newest)
+			t.Errorf("after the repair, version 3 = %q, want %q", got, newest)
 		}
 	})
 }
 
 func TestStepNamesTheChangeThatOthersHaveSkipped(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "bad", "new")))
 		var skipped string
 		s.loseChanges(true, func() {

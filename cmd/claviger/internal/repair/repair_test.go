@@ -21,7 +21,7 @@ import (
 // Two approvers restore a lost policy in three rounds, passing a file between them. With -v, the test prints the transcript.
 func TestTwoApproversRepairALostPolicy(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		checkRepaired := s.losePolicy(true)
 		s.output.Reset()
 		s.mustRun("repair acme/shop", "create", "revokes", "key version 2", "Nothing was signed")
@@ -329,7 +329,7 @@ func TestLostSecretsAreListed(t *testing.T) {
 
 func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		clitest.Write(s.t, "FILE", "PASSWORD=horse\n")
 		s.proposeAndApprove(s.allowCommand("new"))
 		putBytes := "secret put acme/shop/db --raw --file FILE"
@@ -351,7 +351,7 @@ func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
 
 func TestEachLostSecretGetsItsOwnRequestFile(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		clitest.Write(s.t, "FILE", "horse")
 		s.proposeAndApprove(s.allowCommand("new"))
 		withSlash := "secret put acme/shop/a/b --raw --file FILE"

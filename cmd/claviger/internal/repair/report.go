@@ -174,6 +174,9 @@ func (r *report) writePlan(w io.Writer) {
 	}
 	for _, task := range r.Tasks {
 		writeItem(w, "to do", task.Kind, task.ID, task.Says)
+		if r.Closed && task.Kind == "secret" && len(task.UserFlags) > 0 { // only a write needs a file
+			table.Add("", "a closed policy takes no values, so run this after the reopening:")
+		}
 		if len(task.Command) > 0 {
 			table.Add("", "%s", commandText(slices.Concat(task.Command, task.UserFlags, r.connection)...))
 		}

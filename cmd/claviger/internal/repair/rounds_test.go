@@ -57,7 +57,7 @@ func TestPrintedCommandsFinishTheRepair(t *testing.T) {
 
 func TestConfirmationNeedsEnoughJournals(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.mustRun(s.proposeCommand(twoOfThree("old", "new")) + " --key alice")
 		s.mustRun("key rotate acme/shop --key bob --key mallory")
 		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
@@ -67,7 +67,7 @@ func TestConfirmationNeedsEnoughJournals(t *testing.T) {
 		s.mustRun("repair acme/shop --key mallory --out out", "Other approvers' journals")
 		s.mustRun("repair acme/shop --key bob --with out", "the key bob has no journal", "the journals of alice, bob")
 		s.mustRun("repair acme/shop --confirm --key mallory --out out")
-		s.expectExit(1, "repair acme/shop --confirm --key bob --with out", "nothing from before the recovery", "were not read: alice, bob")
+		s.expectExit(1, "repair acme/shop --confirm --key bob --with out", "nothing from before the loss", "were not read: alice, bob")
 		s.expectExit(2, "repair acme/shop --confirm --key bob --with out --without-journal carol", "alice, bob, mallory")
 		s.expectExit(1, "repair acme/shop --confirm --key bob --with out --journal alice.journal", "too early")
 		if !s.runRepair("acme/shop --key bob --with out").Unconfirmed {
@@ -109,7 +109,7 @@ func TestJournalOfALinkedKeyIsFound(t *testing.T) {
 
 func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
 		s.expectExit(1, "repair acme/shop --confirm --all-started"+bothKeys, "too early for --all-started")
@@ -131,7 +131,7 @@ func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
 
 func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
 		s.mustRun("repair acme/shop --confirm --dry-run"+bothKeys, "no app or function host has reported", "stays closed until it is accepted", "cannot count stores")
@@ -140,7 +140,7 @@ func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
 
 func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {})
 		panicOnError(os.Remove("alice.journal"))
@@ -178,7 +178,7 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 
 func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		const project = "program:functions/project/0a"
 		request := func(r api.HoldRequest) api.HoldReply {
 			c := s.workloadClient("new")
@@ -206,7 +206,7 @@ func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 
 func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
 		s.loseChanges(true, func() { // this discards an epoch, whose root becomes the default
@@ -242,7 +242,7 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 // version again.
 func TestRepairDoesNotUndoALaterEnable(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")
 		s.proposeAndApprove("key disable acme/shop --counter 1")

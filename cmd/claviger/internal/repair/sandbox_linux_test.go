@@ -83,7 +83,7 @@ func TestNumberedKeyNeedsNoMoveAfterALostRotation(t *testing.T) {
 	testtier.Long(t)
 	const flags = "--gramine --mount-key db=k,version=2,record=record"
 	image := sim.App("ledger")
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		d := documentAllowing()
 		d.Allow = []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(image.Constraint()))))}
 		s.proposeAndApprove(s.proposeCommand(d))

@@ -43,7 +43,7 @@ func TestRotationWaitsForAnEndedRevocation(t *testing.T) {
 
 func TestRepairSignsNoGrantThatAQuestionWouldTakeBack(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("new", "old"))
@@ -68,7 +68,7 @@ func TestRepairSignsNoGrantThatAQuestionWouldTakeBack(t *testing.T) {
 
 func TestLastRoundKeepsAWaitingRevocation(t *testing.T) {
 	testtier.Long(t)
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(true, func() {})
 		s.mustRun("repair acme/shop --confirm" + bothKeys)
