@@ -80,6 +80,10 @@ func checkForm(raw []byte, depth int, structKeys bool) error {
 	return nil
 }
 
+// foreignField is the one field whose value may have keys of any form. It holds the claims of evidence, in which Azure's paravisor
+// chooses keys such as "vmUniqueId". Decode it only into a json.RawMessage.
+const foreignField = "claims"
+
 // checkValue reads and checks one value, which may be nested at most depth levels deep.
 func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 	token, err := dec.Token()
@@ -95,12 +99,14 @@ func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 	}
 	keys := map[string]bool{}
 	for dec.More() {
+		var key string
 		if open == '{' {
-			if err := checkKey(dec, keys, structKeys); err != nil {
+			var err error
+			if key, err = checkKey(dec, keys, structKeys); err != nil {
 				return err
 			}
 		}
-		if err := checkValue(dec, depth-1, structKeys); err != nil {
+		if err := checkValue(dec, depth-1, structKeys && key != foreignField); err != nil {
 			return err
 		}
 	}
@@ -109,18 +115,18 @@ func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 }
 
 // checkKey reads and checks an object key, and adds it to keys, the set of the object's earlier keys.
-func checkKey(dec *json.Decoder, keys map[string]bool, structKeys bool) error {
+func checkKey(dec *json.Decoder, keys map[string]bool, structKeys bool) (string, error) {
 	token, err := dec.Token()
 	if err != nil {
-		return err
+		return "", err
 	}
 	key, _ := token.(string)
 	switch {
 	case keys[key]:
-		return fmt.Errorf("key %.40q appears twice", key)
+		return "", fmt.Errorf("key %.40q appears twice", key)
 	case structKeys && !isFieldName(key):
-		return fmt.Errorf("unknown field %.40q", key)
+		return "", fmt.Errorf("unknown field %.40q", key)
 	}
 	keys[key] = true
-	return nil
+	return key, nil
 }
