@@ -44,7 +44,7 @@ func (s *Service) judgeQuote(ctx context.Context, req api.AttestRequest) (api.Ve
 		return s.signRejection(req, verdict, err)
 	}
 	verdict.Time = a.Now()
-	return s.appraiseAndSign(req, verdict, a.Verified(), constraint)
+	return s.appraiseAndSign(req, verdict, a, constraint)
 }
 
 func (s *Service) assessQuote(ctx context.Context, req api.AttestRequest) (*evidence.Assessment, error) {
@@ -78,8 +78,8 @@ func (s *Service) signRejection(req api.AttestRequest, verdict api.Verdict, err 
 
 // appraiseAndSign returns the verdict on genuine evidence. It checks the report data before the constraint, because the report data
 // identifies the enclave that the caller asks about.
-func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v *attest.Verified, c policy.Constraint) (api.Verdict, error) {
-	claims := v.Claims()
+func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, a *evidence.Assessment, c policy.Constraint) (api.Verdict, error) {
+	claims := a.Verified().Claims()
 	var err error
 	if verdict.Claims, err = json.Marshal(claims); err != nil {
 		return api.Verdict{}, err
@@ -97,7 +97,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 	if reportDataErr != nil {
 		verdict, err = refusalAsVerdict(verdict, reportDataErr)
 	} else if !c.IsZero() {
-		verdict, policyResult, err = s.applyConstraint(verdict, v, c)
+		verdict, policyResult, err = s.applyConstraint(verdict, a, c)
 	}
 	if err != nil {
 		return api.Verdict{}, err
@@ -115,7 +115,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 
 // applyConstraint checks genuine evidence against a constraint or policy. It returns the verdict, which includes any
 // denial. It also returns the outcome of the check in the form that package ear needs for the attestation result.
-func (s *Service) applyConstraint(verdict api.Verdict, v *attest.Verified, c policy.Constraint) (api.Verdict, ear.Policy, error) {
+func (s *Service) applyConstraint(verdict api.Verdict, a *evidence.Assessment, c policy.Constraint) (api.Verdict, ear.Policy, error) {
 	condition, err := s.lookUpCondition(c)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
@@ -125,12 +125,18 @@ func (s *Service) applyConstraint(verdict api.Verdict, v *attest.Verified, c pol
 			return api.Verdict{}, ear.Policy{}, err
 		}
 	}
-	denial := condition.checkEvidence(v, verdict.Time)
+	denial := s.checkMachine(a)
+	isListed := denial == nil
+	if isListed {
+		denial = condition.checkEvidence(a.Verified(), verdict.Time)
+	}
 	result, err := earPolicyOf(c, denial)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
 	}
-	result.Executables = condition.rateExecutables(v, verdict.Time, result.Failures)
+	if isListed { // otherwise the measurements may be forged, so the token makes no claim about them
+		result.Executables = condition.rateExecutables(a.Verified(), verdict.Time, result.Failures)
+	}
 	if denial != nil {
 		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denial))
 	}

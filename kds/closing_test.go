@@ -30,7 +30,7 @@ const (
 var routesWithoutAccess = []string{
 	"/v1/cluster", "/v1/log/checkpoint", "/v1/log/leaves/{from}", "/v1/openapi.json", "/.well-known/jwks.json", "/v1/admin/statements",
 	"/v1/firmware", "/v1/policies", "/v1/policies/list", "/v1/policies/usage", "/v1/policies/audit", "/v1/policies/refusals",
-	"/v1/policies/{id}", "/v1/policies/{team}/{name}", "/v1/registers/bindings", "/v1/certificates/bundle", "/v1/teams/{team}",
+	"/v1/policies/{id}", "/v1/policies/{team}/{name}", "/v1/registers/bindings", "/v1/certificates/bundle", "/v1/teams/{team}", "/v1/machines",
 }
 
 func (w *caWorld) policyRoutes(ev api.Evidence) map[string]policyRoute {

@@ -97,7 +97,7 @@ func (c *condition) checkEvidence(v *attest.Verified, now time.Time) error {
 	return c.rules.Admit(v, now)
 }
 
-// checkSender refuses evidence that does not satisfy the condition.
+// checkSender refuses evidence that does not satisfy the condition. Routes call Service.authorizeSender, which also checks the machine.
 //
 // It also exempts the connection from the limits for unknown clients, if a policy checks the sender's whole code and not only its
 // firmware. A constraint gives no exemption, because anybody can write one. A debug enclave gets no exemption, because the host

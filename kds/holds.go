@@ -53,7 +53,7 @@ func (s *Service) readOrWriteHold(ctx context.Context, ev api.Evidence, req *api
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	if err := client.assessment.Replicate(ctx, s.store.Submit, client.view.Epoch); err != nil {
+	if err := s.replicateCollateral(ctx, &client.condition, client.assessment, client.view.Epoch); err != nil {
 		return api.HoldReply{}, err
 	}
 	if req.Report != nil {

@@ -156,7 +156,7 @@ func (s *Service) authorizeBindingClient(ctx context.Context, ev api.Evidence, c
 	if client.condition, err = s.lookUpCondition(constraint); err != nil {
 		return nil, err
 	}
-	if err := client.condition.checkSender(ctx, a); err != nil {
+	if err := s.authorizeSender(ctx, &client.condition, a); err != nil {
 		return nil, err
 	}
 	client.bindingID, err = derive.Registers(client.realm, client.condition.binding)
@@ -214,7 +214,7 @@ func (s *Service) commitChanges(ctx context.Context, client *bindingClient, step
 	if err := s.quotas.limitStepRate(client, kept); err != nil {
 		return nil, err
 	}
-	if err := client.assessment.Replicate(ctx, s.store.Submit, client.view.Epoch); err != nil {
+	if err := s.replicateCollateral(ctx, &client.condition, client.assessment, client.view.Epoch); err != nil {
 		return nil, err
 	}
 	basis := client.decisionBasis() // the collateral has a version only after Replicate

@@ -167,10 +167,10 @@ func (s *Service) release(
 	if err := condition.checkKeyBoundAllowed(ev.KeyBound()); err != nil {
 		return nil, err
 	}
-	if err := condition.checkSender(ctx, a); err != nil {
+	if err := s.authorizeSender(ctx, &condition, a); err != nil {
 		return nil, err
 	}
-	if err := a.Replicate(ctx, s.store.Submit, view.Epoch); err != nil {
+	if err := s.replicateCollateral(ctx, &condition, a, view.Epoch); err != nil {
 		return nil, err
 	}
 	// 3. Find the requested value. The evidence determines the realm, which keeps the keys of simulated and debug enclaves apart.

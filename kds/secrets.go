@@ -289,7 +289,7 @@ func (s *Service) authorizeByEvidence(ctx context.Context, ev api.Evidence, c *c
 	if err := c.checkKeyBoundAllowed(ev.KeyBound()); err != nil {
 		return c.withSender(err, a, nil)
 	}
-	return c.checkSender(ctx, a)
+	return s.authorizeSender(ctx, c, a)
 }
 
 // authorizeBySignature checks that an approver or a writer has signed the request. The statement must name the policy or its team.

@@ -121,6 +121,7 @@ type Service struct {
 	rulesCache      *cache.Cache[*govern.Rules] // the key is the statement that contains the rules
 	evidenceUses    evidenceUses
 	present         presentWorkloads
+	seenMachines    seenMachines
 	slot            string
 	quotas          *quotaEnforcer
 	nodeReport      func() api.NodeReport // may be nil
@@ -348,6 +349,7 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 		AWS:             view.AWS,
 		LeaveOnStop:     view.LeaveOnStop,
 		CloseAfterLoss:  view.CloseAfterLoss,
+		Machines:        view.Machines.Counts(),
 		Losses:          s.machine.Losses(),
 		NextEvaluations: s.judge.Outlook(),
 		Firmware:        s.firmwareReport(view),
@@ -380,6 +382,7 @@ func describeMember(m state.Member, peers *Peers) api.Member {
 		Slot:        m.Slot,
 		Incarnation: m.Incarnation,
 		ServerID:    id,
+		PlatformID:  m.PlatformID,
 		APIAddr:     m.APIAddr,
 		Voter:       slices.Contains(peers.Voters, id),
 		Leader:      id == peers.Leader && !id.IsZero(),

@@ -196,7 +196,7 @@ func (c *composeSite) updateAndRotate() *machine {
 	c.runAsUser("claviger policy revoke dev/notes " + oldBuild + devApprover)
 	c.runAsUser("claviger key rotate dev/notes" + devApprover)
 	m := c.runGuestUp("update", update)
-	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
+	m.expectInShell("claviger here 2>&1 | grep -c '^id of machine'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
 	m.expectInShell("for route in unseal outdated; do "+callAgent+"$route/notes </srv/sealed; done", "two chairs true")
 	c.expectNote(3, "http://localhost:8080")

@@ -246,7 +246,7 @@ var importTable = map[string]rule{
 		"attest", "internal/nodepolicy", "kds", "kds/api", "kds/evidence", "raftstore/archive/file",
 	}},
 	"internal/prune":      {may: []string{"kds/api", "raftstore/archive/remote"}},
-	"internal/nodepolicy": {may: []string{"attest", "policy"}, pure: true},
+	"internal/nodepolicy": {may: []string{"attest", "kds/api", "policy"}, pure: true},
 	"kds/node/internal/recovery": {may: []string{
 		"attest", "attest/ratls", "enclave/secret", "internal/ceremony", "internal/nodepolicy", "kds", "kds/api",
 		"kds/node/internal/frame", "kds/node/internal/replay", "kds/node/internal/survivor",

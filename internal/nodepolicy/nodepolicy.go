@@ -49,8 +49,12 @@ func TimeToJudge(quote []byte, now time.Time) time.Time {
 	return now
 }
 
-// Check returns nil if one of the constraints accepts the evidence. It always refuses debug enclaves, regardless of the constraints.
-func Check(constraints []string, v *attest.Verified, now time.Time) error {
+// Check returns nil if the machine is accepted, and one of the constraints accepts the evidence. It always refuses debug enclaves,
+// regardless of the constraints. The machine is checked first, because the other claims of an unlisted machine may be forged.
+func Check(constraints []string, machines Machines, v *attest.Verified, now time.Time) error {
+	if err := machines.Check(v); err != nil {
+		return err
+	}
 	if v.Claims().Debug {
 		return fmt.Errorf("%w: %w: it is a debug enclave, so the host can read its memory", ErrRefused, ErrCode)
 	}

@@ -93,7 +93,7 @@ func TestCheck(t *testing.T) {
 		"TCB info that has grown old":                    {constraints: []string{canonicalConstraint(t, stale+" EXPIRE:P5D")}, v: good, late: 9 * 24 * time.Hour, refused: true, outdated: true},
 		"TCB info that is as young as the constraint is": {constraints: []string{canonicalConstraint(t, stale+" EXPIRE:P5D")}, v: good},
 	} {
-		err := Check(c.constraints, c.v, w.Now().Add(c.late))
+		err := Check(c.constraints, CodeOnly(), c.v, w.Now().Add(c.late))
 		if errors.Is(err, ErrRefused) != c.refused || errors.Is(err, ErrCode) != c.code || errors.Is(err, ErrOutdated) != c.outdated || (err == nil) == c.refused {
 			t.Errorf("%s: Check = %v; want ErrRefused: %t, ErrCode: %t, ErrOutdated: %t", name, err, c.refused, c.code, c.outdated)
 		}

@@ -29,6 +29,7 @@ const (
 	AdminLeaveOnStop   = "leave-on-stop"  // from feature level 19 on
 
 	AdminCloseAfterLoss = "close-after-loss" // from feature level 20 on
+	AdminMachines       = "machines"         // from feature level 20 on
 )
 
 // ErrAdmin means that an admin statement is invalid. Operators should not sign it, and a cluster refuses it.
@@ -48,7 +49,7 @@ type AdminStatement struct {
 
 // AdminBody is the change that a statement orders. It is a *NodePolicyChange, *Ticket, *RemoveSlot, *Stop, *Team,
 // *OperatorsChange, *RegistersConfirmation, *RegistersDrop, *BindingsDrop, *ReleaseQuotas, *MovesAllowance, *TeamRights,
-// *ClockLead, *AWSSwitch, *LeaveOnStop or *CloseAfterLoss.
+// *ClockLead, *AWSSwitch, *LeaveOnStop, *CloseAfterLoss or *MachineLists.
 type AdminBody interface {
 	AdminKind() string
 	Check() error // checks the bounds that do not depend on the state
@@ -240,6 +241,8 @@ func (s *AdminStatement) Open() (AdminBody, error) {
 		body = new(LeaveOnStop)
 	case AdminCloseAfterLoss:
 		body = new(CloseAfterLoss)
+	case AdminMachines:
+		body = new(MachineLists)
 	default:
 		return nil, fmt.Errorf("%w: unknown kind %.40q", ErrAdmin, s.Kind)
 	}

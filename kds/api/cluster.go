@@ -26,6 +26,8 @@ type Member struct {
 
 	HostData string         `json:"host_data,omitempty" since:"7"` // as in Build
 	PCRs     map[int]string `json:"pcrs,omitempty" since:"7"`      // as in Build
+
+	PlatformID ID `json:"platform_id,omitzero" since:"20"` // of its machine; see attest.Platform.ID
 }
 
 // Build returns the measurements of the member's code.
@@ -83,6 +85,8 @@ type Cluster struct {
 	Losses              []LossyRecovery `json:"losses,omitempty" since:"20"`               // oldest first; from feature level 17 on
 	UnconfirmedPolicies uint64          `json:"unconfirmed_policies,omitempty" since:"20"` // they await their repair after a loss
 	ClosedPolicies      uint64          `json:"closed_policies,omitempty" since:"20"`      // those among them that release nothing
+
+	Machines MachineCounts `json:"machines,omitzero" since:"20"` // GET /v1/machines has the lists
 }
 
 // Policy verifies the reply's node policy under the manifest that Verify returned. The operators must have signed its version and

@@ -10,6 +10,12 @@ import (
 // RecoveryTermsLabel begins the terms of a recovery.
 const RecoveryTermsLabel = "claviger/recovery-terms/v1"
 
+// listingTermsLabel begins terms that have lists of machines.
+const listingTermsLabel = "claviger/recovery-terms/v2"
+
+// MaxRecoveryTerms bounds encoded terms, in bytes. Below feature level 20, the bound is MaxRecovery.
+const MaxRecoveryTerms = MaxRecovery + MaxMachineLists
+
 // RecoveryTerms define how the other nodes rejoin after a recovery. Operators sign them together with the
 // RecoveryStatement. They are a separate message, because surviving nodes that run earlier software releases must still be
 // able to read the statement. See RecoveryStatement.BindTerms.
@@ -21,6 +27,17 @@ type RecoveryTerms struct {
 	Enclave   ID             `json:"enclave"`  // as in the statement
 	Moves     MovesAllowance `json:"moves"`    // lets nodes be rescheduled to other machines in the new epoch; the old epoch's allowance ends
 	Machines  []SlotMachine  `json:"machines"` // sorted by slot, distinct
+
+	// Lists replace those of the recovered state, which may be outdated. They need feature level 20.
+	Lists *MachineLists `json:"lists,omitempty" cbor:"-"`
+}
+
+// listingTerms is the encoding of terms that have Lists. It wraps the encoding of the other fields.
+type listingTerms struct {
+	_     struct{} `cbor:",toarray"`
+	Label string
+	Terms RecoveryTerms
+	Lists MachineLists
 }
 
 // SlotMachine gives an existing slot, which is a node's named place in the cluster, to another machine.
@@ -44,6 +61,11 @@ func (t *RecoveryTerms) checkForm() error {
 			return fmt.Errorf("%w: slot %.40q: name each slot once, with a platform", ErrRecovery, m.Slot)
 		}
 	}
+	if t.Lists != nil {
+		if err := t.Lists.Check(); err != nil {
+			return err
+		}
+	}
 	return t.Moves.Check()
 }
 
@@ -52,13 +74,20 @@ func (t *RecoveryTerms) Marshal() ([]byte, error) {
 	if err := t.checkForm(); err != nil {
 		return nil, err
 	}
+	if t.Lists != nil {
+		return MarshalCanonical(&listingTerms{Label: listingTermsLabel, Terms: *t, Lists: *t.Lists})
+	}
 	return MarshalCanonical(t)
 }
 
 // ParseRecoveryTerms reads encoded terms. It does not verify signatures.
 func ParseRecoveryTerms(raw []byte) (*RecoveryTerms, error) {
 	var t RecoveryTerms
-	if err := UnmarshalCanonical(raw, MaxRecovery, &t); err != nil {
+	var listing listingTerms
+	if UnmarshalCanonical(raw, MaxRecoveryTerms, &listing) == nil && listing.Label == listingTermsLabel {
+		t = listing.Terms
+		t.Lists = &listing.Lists
+	} else if err := UnmarshalCanonical(raw, MaxRecovery, &t); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	if err := t.checkForm(); err != nil {

@@ -25,8 +25,9 @@ const (
 
 // The paths that a client with Config.AnyMember may use.
 const (
-	pathCluster = "/v1/cluster"
-	pathAdmin   = "/v1/admin/statements"
+	pathCluster  = "/v1/cluster"
+	pathMachines = "/v1/machines"
+	pathAdmin    = "/v1/admin/statements"
 )
 
 var errAnyMember = fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
@@ -129,7 +130,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error
 	if c.ctx.Err() != nil {
 		return ErrClosed
 	}
-	if c.cfg.AnyMember && cl.path != pathCluster && cl.path != pathAdmin {
+	if c.cfg.AnyMember && cl.path != pathCluster && cl.path != pathMachines && cl.path != pathAdmin {
 		return errAnyMember
 	}
 	c.renewPoolIfOld()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
 
@@ -33,6 +34,10 @@ func (a *Assessment) Now() time.Time { return a.now }
 // Collateral returns the key and the version of the deciding set. If that set is newer than the replicated one, the version is 0
 // until Replicate has succeeded.
 func (a *Assessment) Collateral() (key state.CollateralKey, version uint64) { return a.key, a.version }
+
+// Machine returns the id of the machine, as attest.Platform.ID does. It allocates nothing. On AWS, the id names an instance, and
+// isHardware is false.
+func (a *Assessment) Machine() (id api.ID, isHardware bool) { return a.facts.machine, !isAWS(a.key) }
 
 // Measurement identifies the code; see attest.Claims.Code.
 func (a *Assessment) Measurement() []byte { return a.verified.Claims().Code() }

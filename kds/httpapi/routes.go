@@ -171,6 +171,11 @@ var routes = []route{
 		serve:  (*handler).serveTeam,
 		public: true,
 	},
+	{
+		method: http.MethodGet, path: "/v1/machines",
+		serve:  (*handler).serveMachines,
+		public: true, // shows only hashes
+	},
 }
 
 // Public is the whole list of endpoints that answer a client without evidence, in the form "GET /v1/cluster". They reveal no secret.
@@ -309,6 +314,14 @@ func (h *handler) serveBundle(r *http.Request, _ []byte) (any, error) {
 		return nil, err
 	}
 	return service.Bundle(r.Context())
+}
+
+func (h *handler) serveMachines(r *http.Request, _ []byte) (any, error) {
+	service, err := serviceAs[machineLister](h)
+	if err != nil {
+		return nil, err
+	}
+	return service.Machines(r.Context())
 }
 
 func (h *handler) serveTeam(r *http.Request, _ []byte) (any, error) {

@@ -51,6 +51,11 @@ type firmwareLister interface {
 	Firmware(ctx context.Context, req api.FirmwareRequest) (api.FirmwareList, error)
 }
 
+// machineLister is a Service that shows the operators' lists of machines. Other services answer "not_found".
+type machineLister interface {
+	Machines(ctx context.Context) (api.MachinesReply, error)
+}
+
 // secretService is a Service that stores secrets, issues certificates, and lists bindings and teams. Other services answer
 // "not_found".
 type secretService interface {
@@ -91,6 +96,8 @@ func unsupportedDetail[S any]() string {
 		return "this node does not support rollback registers"
 	case *holdService:
 		return "this node does not support holds"
+	case *machineLister:
+		return "this node does not support lists of machines"
 	case *firmwareLister:
 		return "this node does not support listing firmware dependencies"
 	case *auditService:

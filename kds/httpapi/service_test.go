@@ -18,6 +18,7 @@ var (
 	_ Governor       = (*kds.Service)(nil)
 	_ Registrar      = (*kds.Service)(nil)
 	_ holdService    = (*kds.Service)(nil)
+	_ machineLister  = (*kds.Service)(nil)
 	_ firmwareLister = (*kds.Service)(nil)
 	_ auditService   = (*kds.Service)(nil)
 	_ secretService  = (*kds.Service)(nil)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/node/internal/frame"
@@ -87,7 +88,7 @@ func refusalOf(err error) *frame.Refusal {
 // retryableRejections are the rejections which mean that the state has changed during an admission.
 var retryableRejections = []error{
 	state.ErrIncarnation, state.ErrCollateral, state.ErrNodePolicy, state.ErrNotNewer,
-	state.ErrTicket, state.ErrMove, state.ErrUncommitted,
+	state.ErrTicket, state.ErrMove, state.ErrUncommitted, state.ErrUnlisted,
 }
 
 // isAnyOf reports whether err matches one of the targets.
@@ -179,6 +180,10 @@ func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req jo
 	if err := a.replica.store.Load().SafeRead(ctx); err != nil { // confirms that this node is the leader, and that its state is current
 		return state.Member{}, nil, err
 	}
+	// An unlisted machine must not be offered a ticket, or use up a move. It may wait, because an update of its BIOS can have changed its id.
+	if err := nodepolicy.Listed(a.replica.view().Machines.Nodes).Check(c.Peer().Verified); err != nil {
+		return state.Member{}, nil, &frame.Refusal{Retry: true, Text: err.Error()}
+	}
 
 	holder, err := a.slots.checkAndFindHolder(req.Slot, joiner, platform)
 	var signature []byte // made with the join key; stays nil unless the joiner moves
@@ -230,7 +235,7 @@ func (a *admissions) assignSlot(
 		return fail(errBusy)
 	}
 	defer a.queue.leave(platform)
-	assessment, err := a.gate.verifyRootsReceiver(ctx, c, view)
+	assessment, err := a.gate.verifyRootsReceiver(ctx, c, view, nodepolicy.Listed(view.Machines.Nodes))
 	if err != nil {
 		return fail(err)
 	}

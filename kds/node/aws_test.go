@@ -251,7 +251,7 @@ func TestNitroEnclaveCannotBeANode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for where, err := range map[string]error{"start": started, "genesis": cfg.Genesis.Check(cfg.Root), "policy": nodepolicy.Check(s.policy, verified, s.now())} {
+	for where, err := range map[string]error{"start": started, "genesis": cfg.Genesis.Check(cfg.Root), "policy": nodepolicy.Check(s.policy, nodepolicy.CodeOnly(), verified, s.now())} {
 		if !errors.Is(err, nodepolicy.ErrEnclave) {
 			t.Errorf("%s: %v, want nodepolicy.ErrEnclave", where, err)
 		}

@@ -130,6 +130,8 @@ type Genesis struct {
 	// AWS allows AWS evidence from the start, as api.AWSSwitch would later. It is part of the statement that the operators approve. A
 	// node policy that names AWS instances has the same effect.
 	AWS bool
+	// Machines, if set, are the lists of machines from the start. They are part of the statement that the operators approve.
+	Machines *api.MachineLists
 	// Approve receives the statement with its evidence. It returns signatures over the statement's Messages, from at least the threshold
 	// of operators. It is called before the node serves anything, and may wait for people until ctx ends.
 	Approve func(ctx context.Context, s *Statement) ([]Approval, error)

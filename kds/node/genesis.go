@@ -20,7 +20,7 @@ import (
 //  2. The manifest commits to the root of trust, the node policy and the operators.
 //  3. This enclave makes a quote over the manifest and the identity key. The operators verify the quote, and sign both. A
 //     host can bootstrap a cluster too. Only the signatures show that a cluster belongs to the operators.
-//  4. The store begins with the entries Genesis and Admit, and the entries that activate a join key and allow AWS.
+//  4. The store begins with the entries Genesis and Admit, and the operators' first statements.
 //
 // Nothing is served before the last step. A join key lets nodes move to other machines without the operators.
 func (n *Node) bootstrapCluster(ctx context.Context) error {
@@ -84,13 +84,14 @@ func (g *Genesis) Check(root attest.Root) error {
 }
 
 // collectGenesisApprovals gets the operators' signatures over the genesis statement. It returns that statement, the log
-// entries that activate the statement's join key and allow AWS, and this enclave's evidence.
+// entries for the operators' first statements, and this enclave's evidence.
 func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, []state.Entry, ratls.Evidence, error) {
 	statement := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves, AWS: n.cfg.Genesis.AWS}
 	m, err := api.ParseManifest(rawManifest)
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
+	statement.Machines = n.cfg.Genesis.Machines
 	statement.Recipients = n.cfg.Genesis.recipientsInManifestOrder(m)
 	reportData, err := statement.ReportData()
 	if err != nil {
@@ -112,6 +113,9 @@ func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, 
 	shown.Recipients = slices.Clone(statement.Recipients)
 	if statement.Moves != nil {
 		shown.Moves = new(*statement.Moves)
+	}
+	if lists := statement.Machines; lists != nil {
+		shown.Machines = &api.MachineLists{Nodes: slices.Clone(lists.Nodes), Workloads: slices.Clone(lists.Workloads)}
 	}
 	approvals, err := n.cfg.Genesis.Approve(ctx, &shown)
 	if err != nil {

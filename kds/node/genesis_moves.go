@@ -22,7 +22,7 @@ func checkJoinKey(moves *api.MovesAllowance, operators *api.Operators) error {
 }
 
 // Messages returns all messages that an operator signs. The first is the result of Message. The others are the
-// operators' first statements to the cluster. If Moves is set, one activates the join key. If AWS is set, one allows AWS.
+// operators' first statements to the cluster: one each for Machines, Moves and AWS, if that field is set.
 func (s *Statement) Messages() ([][]byte, error) {
 	message, err := s.Message()
 	if err != nil {
@@ -33,6 +33,9 @@ func (s *Statement) Messages() ([][]byte, error) {
 		return nil, err
 	}
 	var bodies []api.AdminBody
+	if s.Machines != nil { // first, so that the join key never works without the lists
+		bodies = append(bodies, s.Machines)
+	}
 	if s.Moves != nil {
 		bodies = append(bodies, s.Moves)
 	}
@@ -68,8 +71,7 @@ func (s *Statement) validApprovals(operators *api.Operators, lists ...[]Approval
 	return valid, fewestSigners, nil
 }
 
-// settingEntries returns the entries that activate the join key and allow AWS. They have the same form as later statements of the
-// operators.
+// settingEntries returns the entries for the operators' first statements. They have the same form as later ones.
 func (s *Statement) settingEntries(operators *api.Operators, approvals []Approval) (entries []state.Entry, err error) {
 	messages, err := s.Messages()
 	if err != nil {

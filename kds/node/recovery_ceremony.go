@@ -165,6 +165,9 @@ func archiveReportOf(h *recovery.History, manifestOperators *api.Operators) Arch
 			r.Operators.Keys = append(r.Operators.Keys, api.ID(k))
 		}
 	}
+	if counts := v.Machines.Counts(); counts != (api.MachineCounts{}) {
+		r.Machines = &counts
+	}
 	if v.Moves.Left > 0 {
 		r.JoinKey = &api.MovesAllowance{Key: v.Moves.Key, Allow: v.Moves.Left}
 	}

@@ -45,6 +45,17 @@ type Quoted struct {
 	Collateral []byte `json:"collateral"` // bundle for the quote
 }
 
+// Machine returns the id of the machine that the quote names; see attest.Platform.ID. It is genuine only if the document has
+// been verified.
+func (q *Quoted) Machine() (api.ID, error) {
+	parsed, err := attest.ParseEvidence(q.Quote)
+	if err != nil {
+		return api.ID{}, err
+	}
+	platform, err := attest.PlatformOf(parsed)
+	return platform.ID(), err
+}
+
 // Judge holds the inputs with which operators verify a recovering enclave.
 type Judge struct {
 	Verifier *attest.Verifier
@@ -53,6 +64,8 @@ type Judge struct {
 	// Admit are constraints for a build that no node policy names yet, and that the operators want to allow with this
 	// recovery. See RecoveryApprovals.NodePolicy.
 	Admit []string
+	// Machines are those that the operators list for nodes. An empty list accepts any machine.
+	Machines api.MachineList
 	// Collateral is a bundle that the operators have fetched themselves. Nil means the bundle that comes with the evidence,
 	// which the enclave's host can choose. A bundle that is older than evidence.RootsAge is refused, as in every transfer of
 	// roots.
@@ -84,7 +97,7 @@ func (q *Quoted) verifyQuote(j Judge, m *api.Manifest, want [64]byte) error {
 	if constraints == nil {
 		constraints = m.NodePolicy
 	}
-	if err := nodepolicy.Check(slices.Concat(constraints, j.Admit), verified, j.Now); err != nil {
+	if err := nodepolicy.Check(slices.Concat(constraints, j.Admit), nodepolicy.Listed(j.Machines), verified, j.Now); err != nil {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	return nil
@@ -214,6 +227,8 @@ type ArchiveReport struct {
 	// new epoch does not inherit it.
 	JoinKey *api.MovesAllowance `json:"join_key,omitempty"`
 	AWS     bool                `json:"aws,omitempty"` // this history allows AWS evidence, and so will a new epoch that continues it
+	// Machines has the lengths of this history's lists of machines. If it has any, the operators must put theirs into the terms.
+	Machines *api.MachineCounts `json:"machines,omitempty"`
 }
 
 // ReportedOperators are operators that have replaced those of the manifest.

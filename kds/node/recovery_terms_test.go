@@ -17,6 +17,11 @@ import (
 // withTerms makes the operators sign recovery terms together with the statement. The terms set the new epoch's join key, and assign slots to
 // machines. The result counts how often the operators have signed.
 func (l *recoverySite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...api.SlotMachine) (rounds *int) {
+	return l.withListingTerms(r, moves, nil, machines...)
+}
+
+// withListingTerms is like withTerms, but the terms also have the lists of machines.
+func (l *recoverySite) withListingTerms(r *Recovery, moves api.MovesAllowance, lists *api.MachineLists, machines ...api.SlotMachine) (rounds *int) {
 	approve, rounds := r.Approve, new(int)
 	r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		a, err := approve(ctx, report, refused)
@@ -25,6 +30,7 @@ func (l *recoverySite) withTerms(r *Recovery, moves api.MovesAllowance, machines
 		}
 		*rounds++
 		terms := api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: l.pins.ClusterID, Epoch: 2, Enclave: report.Enclave, Moves: moves, Machines: machines}
+		terms.Lists = lists
 		raw, err := terms.Marshal()
 		if err != nil {
 			return nil, err

@@ -103,5 +103,5 @@ func (r *rollout) checkMember(ctx context.Context, id raftstore.ServerID, ev rat
 	if err != nil {
 		return err
 	}
-	return nodepolicy.Check(constraints, a.Verified(), a.Now())
+	return nodepolicy.Check(constraints, nodepolicy.CodeOnly(), a.Verified(), a.Now())
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -18,10 +19,11 @@ import (
 )
 
 const (
-	genesisLabel       = "claviger/genesis/v1"
-	genesisSharesLabel = "claviger/genesis/v2"
-	genesisMovesLabel  = "claviger/genesis/v3"
-	genesisAWSLabel    = "claviger/genesis/v4"
+	genesisLabel         = "claviger/genesis/v1"
+	genesisSharesLabel   = "claviger/genesis/v2"
+	genesisMovesLabel    = "claviger/genesis/v3"
+	genesisAWSLabel      = "claviger/genesis/v4"
+	genesisMachinesLabel = "claviger/genesis/v5"
 )
 
 var (
@@ -46,6 +48,8 @@ type Statement struct {
 	Moves *api.MovesAllowance `json:"moves,omitempty"`
 	// AWS allows AWS evidence from the start, even if the node policy names no AWS instance. Operators sign it, too: see Messages.
 	AWS bool `json:"aws,omitempty"`
+	// Machines are the lists with which the cluster begins, or nil. Operators sign them, too: see Messages.
+	Machines *api.MachineLists `json:"machines,omitempty"`
 }
 
 // Approval is one operator's signature of one of Messages.
@@ -56,6 +60,11 @@ type Approval = api.Approval
 func (s *Statement) encodeSignedFields() ([]byte, error) {
 	if _, err := api.ClusterID(s.Manifest, s.IdentityKey); err != nil {
 		return nil, err
+	}
+	if s.Machines != nil {
+		return api.MarshalCanonical([]any{
+			genesisMachinesLabel, sha256.Sum256(s.Manifest), s.IdentityKey, append([]string{}, s.Recipients...), s.Moves, s.AWS, s.Machines,
+		})
 	}
 	if s.AWS {
 		return api.MarshalCanonical([]any{genesisAWSLabel, sha256.Sum256(s.Manifest), s.IdentityKey, append([]string{}, s.Recipients...), s.Moves})
@@ -79,14 +88,15 @@ func (s *Statement) ReportData() ([64]byte, error) {
 // ["claviger/genesis/v1", SHA-256 of the manifest, identity key], or with recipients
 // ["claviger/genesis/v2", SHA-256 of the manifest, identity key, recipients].
 // With Moves the label is v3, and both the recipients and Moves follow. With AWS the label is v4, and Moves may be null.
+// With Machines the label is v5, and AWS and Machines follow the fields of v4.
 func (s *Statement) Message() ([]byte, error) { return s.encodeSignedFields() }
 
 // ClusterID is the id the cluster will have.
 func (s *Statement) ClusterID() (api.ID, error) { return api.ClusterID(s.Manifest, s.IdentityKey) }
 
 // Verify checks a statement before an operator signs it. The quote must be genuine under the verifier's root of trust, and
-// must cover exactly this statement. Its enclave must satisfy the node policy in the manifest. The operator must still read
-// the returned manifest, because only people can say whether it is the right one.
+// must cover exactly this statement. Its enclave must satisfy the node policy in the manifest, and run on a listed machine.
+// The operator must still read the returned manifest, because only people can say whether it is the right one.
 func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, error) {
 	m, err := api.ParseManifest(s.Manifest)
 	if err != nil {
@@ -103,6 +113,10 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 	if err := checkJoinKey(s.Moves, &m.Operators); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
+	lists := cmp.Or(s.Machines, &api.MachineLists{})
+	if err := lists.Check(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
 	want, err := s.ReportData()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -117,7 +131,7 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 	if err := checkCollateralAge(verified, now); err != nil {
 		return nil, fmt.Errorf("%w: %w; then put it into the bootstrapping node's collateral directory, and restart that node", ErrStatement, err)
 	}
-	if err := nodepolicy.Check(m.NodePolicy, verified, now); err != nil {
+	if err := nodepolicy.Check(m.NodePolicy, nodepolicy.Listed(lists.Nodes), verified, now); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
 	return m, nil
@@ -176,6 +190,11 @@ func newManifest(g *Genesis, root attest.Root) ([]byte, error) {
 	}
 	if err := errors.Join(checkJoinKey(g.Moves, &g.Operators), api.CheckSigningKeys(g.Operators.Keys...)); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	if g.Machines != nil {
+		if err := g.Machines.Check(); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+		}
 	}
 	for _, text := range g.NodePolicy {
 		c, err := policy.ParseConstraint(text)

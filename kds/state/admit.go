@@ -88,7 +88,7 @@ func (d *data) checkAdmissionPossible(e *Admit, old Member, taken bool) error {
 	case slices.Contains(old.Former, e.ServerID):
 		return ErrSuperseded
 	}
-	return nil
+	return d.checkListed(e)
 }
 
 // toMember returns the member that the entry admits. The argument index is the entry's index in the Raft log.

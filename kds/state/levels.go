@@ -97,6 +97,8 @@ const (
 
 	// LevelClosing lets the operators keep policies closed after a recovery that lost entries, until their approvers reopen them.
 	LevelClosing = 20
+	// LevelMachines lets the operators list the machines for nodes and for workloads.
+	LevelMachines = 20
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind
@@ -126,6 +128,8 @@ func RequiredLevel(body api.AdminBody) uint64 {
 		return LevelDepartures
 	case *api.CloseAfterLoss:
 		return LevelClosing
+	case *api.MachineLists:
+		return LevelMachines
 	}
 	return math.MaxUint64
 }

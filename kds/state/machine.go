@@ -178,6 +178,7 @@ type View struct {
 	AWS              bool     // evidence of AWS is allowed
 	LeaveOnStop      bool     // a node that stops cleanly gives up its vote
 	CloseAfterLoss   bool     // a policy releases nothing after a loss, until its approvers reopen it
+	Machines         api.MachineLists
 }
 
 // data is the state. It is a value: nothing that it points to is ever changed in place. So a copy of the struct is a snapshot.
@@ -223,6 +224,7 @@ type data struct {
 	allowsAWS         bool
 	leaveOnStop       bool
 	closing           closing
+	machineLists      api.MachineLists
 	trails            trails
 	pendingRecovery   *pendingRecovery // while it is set, all other fields except applied are zero
 }
@@ -660,6 +662,7 @@ func (m *Machine) View() View {
 		AWS:            d.allowsAWS,
 		LeaveOnStop:    d.leaveOnStop,
 		CloseAfterLoss: d.closing.Enabled,
+		Machines:       d.machineLists,
 	}
 	if d.pendingRecovery != nil {
 		v.Recovering = true

@@ -89,6 +89,9 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, attached attachmen
 	case *api.CloseAfterLoss:
 		d.closing.Enabled = b.Enabled
 		return nil
+	case *api.MachineLists:
+		d.setMachineLists(b)
+		return nil
 	}
 	return errUnknownAdminKind
 }

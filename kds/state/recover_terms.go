@@ -8,8 +8,8 @@ import (
 )
 
 // RecoverTerms applies the api.RecoveryTerms that the operators have signed for a recovery. The terms set the join key of the
-// new epoch, and can assign slots to other machines. The entry comes after the last RecoverPart. It is refused once the
-// recovering boot (the node process that runs the recovery) is admitted.
+// new epoch and its lists of machines, and can assign slots to other machines. The entry comes after the last RecoverPart. It
+// is refused once the recovering boot (the node process that runs the recovery) is admitted.
 type RecoverTerms struct {
 	_         struct{} `cbor:",toarray"`
 	Terms     []byte   // canonical
@@ -19,12 +19,22 @@ type RecoverTerms struct {
 // TermsSet is the result of RecoverTerms.
 type TermsSet struct{}
 
-func (*RecoverTerms) kindNumber() uint64    { return kindRecoverTerms }
-func (*RecoverTerms) requiredLevel() uint64 { return LevelMoves }
+func (*RecoverTerms) kindNumber() uint64 { return kindRecoverTerms }
+
+func (e *RecoverTerms) requiredLevel() uint64 {
+	if t, err := api.ParseRecoveryTerms(e.Terms); err == nil && t.Lists != nil {
+		return LevelMachines
+	}
+	return LevelMoves
+}
 
 func (e *RecoverTerms) checkWellFormed() error {
-	if len(e.Terms) == 0 || len(e.Terms) > api.MaxRecovery {
-		return fmt.Errorf("%w: terms of %d bytes, limit %d", ErrEntry, len(e.Terms), api.MaxRecovery)
+	limit := api.MaxRecovery
+	if e.requiredLevel() >= LevelMachines {
+		limit = api.MaxRecoveryTerms
+	}
+	if len(e.Terms) == 0 || len(e.Terms) > limit {
+		return fmt.Errorf("%w: terms of %d bytes, limit %d", ErrEntry, len(e.Terms), limit)
 	}
 	return checkApprovals(e.Approvals)
 }
@@ -62,6 +72,9 @@ func (d *data) applyRecoveryTerms(e *RecoverTerms) (any, error) {
 	}
 	if err := next.assignPlatforms(t.Machines); err != nil {
 		return nil, err
+	}
+	if t.Lists != nil {
+		next.setMachineLists(t.Lists)
 	}
 	*d = next
 	return TermsSet{}, nil

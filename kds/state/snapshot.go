@@ -25,8 +25,8 @@ const (
 	maxStateBelowAudit = maxStateBelowSecrets + maxSecretsSize
 	// maxStateBelowClosing adds the audit trails.
 	maxStateBelowClosing = maxStateBelowAudit + maxTrailsSize
-	// maxStateSize adds the state of LevelClosing. It bounds the snapshot of a running cluster at this build's highest level.
-	maxStateSize = maxStateBelowClosing + maxClosingSize + api.MaxPolicies*maxUintSize
+	// maxStateSize adds the state of LevelClosing and LevelMachines. It bounds the snapshot of a running cluster at this build's highest level.
+	maxStateSize = maxStateBelowClosing + maxClosingSize + api.MaxPolicies*maxUintSize + api.MaxMachineLists
 
 	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
 	// the part of the old snapshot that has arrived.
@@ -237,6 +237,7 @@ func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
 		d.writeAWS,
 		d.writeLeaveOnStop,
 		d.writeClosing,
+		d.writeMachineLists,
 		d.writeTrails,
 	}
 	var written int64

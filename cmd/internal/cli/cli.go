@@ -41,7 +41,8 @@ type Streams struct {
 	Err  io.Writer
 	JSON bool // set by --json
 
-	noticed *textSet // the texts that Notice has printed; set by Run
+	noticed *textSet   // the texts that Notice has printed; set by Run
+	piped   *pipedKeys // what ReadKeyText has taken from pipes; set by Run
 }
 
 // Getenv returns the value of an environment variable, or "" if it is not set.
@@ -99,6 +100,7 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) int {
 	started := false // set once the command line is parsed and the command is about to run
 	s.noticed = &textSet{texts: map[string]bool{}}
+	s.piped = &pipedKeys{texts: map[string][]byte{}}
 	out := &resultWriter{w: s.Out}
 	s.Out = out
 	s.Err = &lockedWriter{w: s.Err}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -131,9 +132,17 @@ type Genesis struct {
 	// AWS allows AWS instances and enclaves from the start, as 'claviger cluster aws --allow' would do later. A NITROTPM
 	// constraint in the node policy has the same effect.
 	AWS bool `yaml:"aws,omitempty"`
+	// Machines lists machines from the start, as 'claviger cluster machines' would do later.
+	Machines *GenesisMachines `yaml:"machines,omitempty"`
 	// Endpoints lists further API addresses for the cluster file, besides this node's own. Clients use the addresses in that
 	// file for their first connection.
 	Endpoints []string `yaml:"endpoints"`
+}
+
+// GenesisMachines holds the ids of machines, 64 hex digits each. A missing list accepts any machine.
+type GenesisMachines struct {
+	Nodes     []string `yaml:"nodes,omitempty"`
+	Workloads []string `yaml:"workloads,omitempty"`
 }
 
 // GenesisMoves is the join key of a Genesis, and the number of times that it may reschedule nodes.
@@ -354,6 +363,28 @@ func (g *Genesis) parseMoves() (*api.MovesAllowance, error) {
 		return nil, fmt.Errorf("%w: genesis.moves.by is not a public key of 64 hex digits", daemon.ErrConfig)
 	}
 	return &api.MovesAllowance{Key: key, Allow: g.Moves.Allow}, nil
+}
+
+// parseMachines decodes the machines section, and returns nil if there is none. The node validates the lists.
+func (g *Genesis) parseMachines() (*api.MachineLists, error) {
+	if g.Machines == nil {
+		return nil, nil
+	}
+	nodes, nodesErr := parseMachineList("nodes", g.Machines.Nodes)
+	workloads, workloadsErr := parseMachineList("workloads", g.Machines.Workloads)
+	return &api.MachineLists{Nodes: nodes, Workloads: workloads}, errors.Join(nodesErr, workloadsErr)
+}
+
+func parseMachineList(key string, texts []string) (api.MachineList, error) {
+	var ids []api.ID
+	for _, text := range texts {
+		id, err := api.ParseID(text)
+		if err != nil {
+			return nil, fmt.Errorf("%w: genesis.machines.%s: %.80q is not 64 hex digits in lower case", daemon.ErrConfig, key, text)
+		}
+		ids = append(ids, id)
+	}
+	return api.NewMachineList(ids...), nil
 }
 
 // parseOperators decodes the operators' keys. The node validates the threshold and the constraints.

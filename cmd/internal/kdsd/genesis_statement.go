@@ -13,6 +13,7 @@ import (
 func (g *Genesis) FirstDifference(st *node.Statement, m *api.Manifest) string {
 	nodePolicy, badPolicy := g.parseNodePolicy()
 	moves, badMoves := g.parseMoves()
+	machines, badMachines := g.parseMachines()
 	operators, badKeys := g.parseOperators()
 	var recipients []string // in the order of the manifest
 	for _, key := range m.Operators.Keys {
@@ -37,6 +38,8 @@ func (g *Genesis) FirstDifference(st *node.Statement, m *api.Manifest) string {
 		return "moves"
 	case g.AWS != st.AWS:
 		return "aws"
+	case badMachines != nil || (machines == nil) != (st.Machines == nil) || (machines != nil && !machines.Equal(st.Machines)):
+		return "machines"
 	}
 	return ""
 }

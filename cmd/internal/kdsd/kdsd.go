@@ -208,6 +208,10 @@ func (c *Config) planGenesis(p Platform, mode Mode, log *slog.Logger) (*node.Gen
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
+	machines, err := c.Genesis.parseMachines()
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
 	moves, err := c.Genesis.parseMoves()
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
@@ -219,6 +223,7 @@ func (c *Config) planGenesis(p Platform, mode Mode, log *slog.Logger) (*node.Gen
 		OpenSlots:  c.Genesis.OpenSlots,
 		Moves:      moves,
 		AWS:        c.Genesis.AWS,
+		Machines:   machines,
 		Approve:    p.Approve,
 		Founded: func(pins node.Pins) error { // called once the cluster is bootstrapped
 			endpoints := append([]string{pins.APIAddr}, c.Genesis.Endpoints...)

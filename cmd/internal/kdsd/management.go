@@ -55,6 +55,7 @@ func newManagementServer(endpoint *setupEndpoint, place *platform.Place) (*manag
 func (m managedNode) Status() manageapi.Status {
 	s := m.endpoint.currentStatus()
 	s.Kind = manageapi.KindNode
+	s.Revision = api.KnownRevision()
 	if m.endpoint.isClosed() {
 		s.State = manageapi.Serving
 	}

@@ -116,7 +116,7 @@ func (d *setupRoutes) wrapRoute(route manage.Route, needsAdmin bool) http.Handle
 func (d *setupRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
 	s := d.currentStatus()
 	if !d.callerIsAdmin(r) {
-		return manageapi.Status{State: s.State, Awaits: s.Awaits, Claimed: d.settings.Claimed()}, nil
+		return manageapi.Status{State: s.State, Awaits: s.Awaits, Claimed: d.settings.Claimed(), Revision: api.KnownRevision()}, nil
 	}
 	s.Claimed = true
 	s.Yours = true

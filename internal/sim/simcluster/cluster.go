@@ -50,6 +50,9 @@ type Cluster struct {
 	archive func(dir string, id raftstore.ServerID) (raftstore.Archive, error)
 	resumes bool // a restart continues the same epoch
 
+	// Machines are the operator's lists, with which a bootstrap or a recovery begins. Nil means that the operator has none.
+	Machines *api.MachineLists
+
 	// Operator is the key of the cluster's only operator.
 	Operator ed25519.PrivateKey
 	share    []byte // the only share of the recovery key
@@ -206,7 +209,7 @@ func (c *Cluster) launchAndWait(ctx context.Context, config node.Config) error {
 	}
 }
 
-// newGenesis returns the genesis of a cluster that allows exactly this image on any machine, and has one operator.
+// newGenesis returns the genesis of a cluster that allows exactly this image, and has one operator.
 func (c *Cluster) newGenesis() (*node.Genesis, error) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -217,6 +220,7 @@ func (c *Cluster) newGenesis() (*node.Genesis, error) {
 		Name:       "dev", // a label in the manifest; a restored cluster keeps its manifest, and so its name, id and keys
 		NodePolicy: []string{c.image.Constraint()},
 		Operators:  api.Operators{Threshold: 1, Keys: [][]byte{public}},
+		Machines:   c.Machines,
 		OpenSlots:  api.MaxOpenSlots, // simulated machines join without an operator's approval
 		Approve:    node.ApproveWith(c.World.Root(), c.World.Now, private),
 		Founded: func(pins node.Pins) error {

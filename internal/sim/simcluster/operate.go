@@ -22,5 +22,8 @@ func (c *Cluster) Operate(ctx context.Context, body api.AdminBody) error {
 		return err
 	}
 	_, err = client.Operate(ctx, api.AdminRequest{Statement: statement, Approvals: api.Approve(statement, c.Operator)})
+	if lists, ok := body.(*api.MachineLists); ok && err == nil {
+		c.Machines = lists
+	}
 	return err
 }

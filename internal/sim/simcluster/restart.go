@@ -33,6 +33,8 @@ type Memory struct {
 	// releases have documented.
 	Resumes bool `json:"resumes,omitempty"`
 	OnAWS   bool `json:"on_aws,omitempty"` // see StartOnAWS
+
+	Machines *api.MachineLists `json:"machines,omitempty"` // see Cluster.Machines
 }
 
 // Place holds the addresses on which the node of a slot listens.
@@ -51,6 +53,7 @@ func (c *Cluster) Memory() *Memory {
 		Share:       c.share,
 		Nodes:       c.addresses,
 		Resumes:     true,
+		Machines:    c.Machines,
 		OnAWS:       c.image.Kind == enclave.NitroTPM,
 	}
 }
@@ -86,6 +89,7 @@ func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, accept
 	c.Pins = node.Pins{ClusterID: m.ClusterID, Manifest: m.Manifest, IdentityKey: m.IdentityKey}
 	c.Operator = ed25519.NewKeyFromSeed(m.Operator)
 	c.share = m.Share
+	c.Machines = m.Machines
 	if m.OnAWS {
 		c.image.Kind = enclave.NitroTPM
 	}
@@ -190,7 +194,11 @@ type operator struct {
 
 func (o *operator) newJudge() (node.Judge, error) {
 	v, err := attest.NewVerifier(attest.Config{Root: o.cluster.World.Root()})
-	return node.Judge{Verifier: v, Now: o.cluster.World.Now()}, err
+	judge := node.Judge{Verifier: v, Now: o.cluster.World.Now()}
+	if o.cluster.Machines != nil {
+		judge.Machines = o.cluster.Machines.Nodes
+	}
+	return judge, err
 }
 
 // returnShare verifies the recovering node, and encrypts the recovery share to it.
@@ -265,8 +273,30 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 		s.Old = append(s.Old, api.OldServer{Slot: server.Slot, ServerID: server.ServerID, Fate: api.FateDestroyed})
 	}
 	slices.SortFunc(s.Old, func(a, b api.OldServer) int { return bytes.Compare(a.ServerID[:], b.ServerID[:]) })
+	return o.signStatement(s, source)
+}
+
+// signStatement signs a recovery statement, with the operator's lists of machines as its terms.
+func (o *operator) signStatement(s *api.RecoveryStatement, source *node.ArchiveReport) (*node.RecoveryApprovals, error) {
+	lists := o.cluster.Machines
+	if lists == nil && source.Machines != nil {
+		o.cluster.log.Warn("the recovery lifts the lists of machines, because the simulated operator has no cluster.yaml")
+		lists = &api.MachineLists{}
+	}
+	var approvals node.RecoveryApprovals
+	if lists != nil {
+		terms := api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: s.ClusterID, Epoch: s.Epoch, Enclave: s.Enclave, Lists: lists}
+		raw, err := terms.Marshal()
+		if err != nil {
+			return nil, err
+		}
+		s.BindTerms(raw)
+		approvals.Terms = &api.SignedAdmin{Statement: raw, Approvals: api.Approve(raw, o.cluster.Operator)}
+	}
 	raw, err := s.Marshal()
-	return &node.RecoveryApprovals{Statement: raw, Approvals: api.Approve(raw, o.cluster.Operator)}, err
+	approvals.Statement = raw
+	approvals.Approvals = api.Approve(raw, o.cluster.Operator)
+	return &approvals, err
 }
 
 // chooseSource returns the archive to recover from: the newest one, or with acceptLoss the oldest usable one. It returns nil if there is none.

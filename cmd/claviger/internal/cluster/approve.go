@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -97,6 +98,7 @@ type genesisView struct {
 	OpenSlots    uint64              `json:"open_slots"`           // how many machines may join without a ticket that the operators sign for each
 	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key, and how often it may reschedule nodes
 	AWS          bool                `json:"aws,omitempty"`        // AWS evidence is allowed from the start
+	Machines     api.MachineLists    `json:"machines,omitzero"`
 	IdentityKey  string              `json:"identity_key"`
 	ManifestHash string              `json:"manifest_sha256"`
 	Evidence     *quote.Verdict      `json:"evidence"`
@@ -232,6 +234,9 @@ func newGenesisView(st *node.Statement) (*genesisView, *api.Manifest, error) {
 		IdentityKey:  hex.EncodeToString(st.IdentityKey),
 		ManifestHash: hex.EncodeToString(hash[:]),
 	}
+	if st.Machines != nil {
+		v.Machines = *st.Machines
+	}
 	for _, k := range m.Operators.Keys {
 		v.Operators = append(v.Operators, hex.EncodeToString(k))
 	}
@@ -331,6 +336,7 @@ func (f *approveFlags) collectApprovals(
 		}
 		// This entry later tells 'recover return' which cluster the operator's share belongs to.
 		entry := journal.Entry{Cluster: id, Time: now.UTC(), Epoch: 1, Says: []string{fmt.Sprintf("bootstrap the cluster %q", m.Name)}}
+		entry.Machines = st.Machines
 		journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, entry)
 	}
 	view.Approved = signed.Keys()
@@ -379,6 +385,7 @@ func (v *genesisView) writeStatement(w io.Writer) {
 		table.Add("recovery key", "NONE: all keys are permanently lost if the cluster loses its quorum of nodes")
 	}
 	writeAdmission(table, v.OpenSlots, v.Moves)
+	table.List("machines", machines.DescribeInFull(&v.Machines))
 	clusterstatus.WriteAWS(table, v.AWS)
 	table.Add("identity key", "%s", v.IdentityKey)
 	table.Add("manifest", "SHA-256 %s", v.ManifestHash)

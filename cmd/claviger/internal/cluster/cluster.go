@@ -26,6 +26,7 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterApproveCommand(s),
 		connect.WithFolderDefault(s, clusterCollectCommand(s)),
 		clusterJoinCommand(s),
+		clusterMachinesCommand(s),
 		clusterMovesCommand(s),
 		clusterRemoveCommand(s),
 		clusterPolicyCommand(s),

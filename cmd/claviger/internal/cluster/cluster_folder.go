@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/kds/api"
 )
 
 const setupKeyFile = clusterspec.SetupKeyFile
@@ -45,6 +46,7 @@ type FolderNode struct {
 	RawConfig []byte // content of node.yaml
 	Config    kdsd.SetupConfig
 	Source    clusterspec.Node // where the configuration comes from
+	MachineID api.ID           // set once the node has been verified
 }
 
 // RegisterOrderFlags adds the flags of the commands that send orders. An order is a manageapi.Order: a request to a node's

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -47,9 +48,18 @@ func (t *Folder) NodePolicy() ([]string, error) {
 	return m.NodePolicy, nil
 }
 
-// VerifyNode attests a node against the node policy. The node must also agree with its node.yaml about whether it is
-// simulated, so that it cannot turn a real cluster into a simulated one merely by claiming so.
+// VerifyNode attests a node against the node policy, and against the folder's list of machines.
 func (t *Folder) VerifyNode(ctx context.Context, n *FolderNode) error {
+	listed, err := clusterspec.ListedMachines(t.Dir, t.Spec)
+	if err != nil {
+		return err
+	}
+	return t.verifyNodeOn(ctx, n, nodepolicy.Listed(listed.Nodes.Machines()))
+}
+
+// verifyNodeOn attests a node on one of the machines. The node must also agree with its node.yaml about whether it is
+// simulated, so that it cannot turn a real cluster into a simulated one merely by claiming so.
+func (t *Folder) verifyNodeOn(ctx context.Context, n *FolderNode, machines nodepolicy.Machines) error {
 	lines, err := t.NodePolicy()
 	if err != nil {
 		return err
@@ -58,7 +68,7 @@ func (t *Folder) VerifyNode(ctx context.Context, n *FolderNode) error {
 		return cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.Dir)
 	}
 
-	view, err := t.AttestMachine(ctx, t.Streams, n.MachineClient, WithoutKernelHashes, lines)
+	view, err := t.AttestMachine(ctx, t.Streams, n.MachineClient, WithoutKernelHashes, &admission{lines, machines})
 	if errors.Is(err, node.ErrNodePolicy) {
 		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
 	}
@@ -69,6 +79,7 @@ func (t *Folder) VerifyNode(ctx context.Context, n *FolderNode) error {
 	if view.Simulated != configuredAsSimulated {
 		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.Address, nodeFile)
 	}
+	n.MachineID = view.MachineID
 	return nil
 }
 
@@ -88,12 +99,15 @@ func (t *Folder) verifyNodeWithPolicyRefresh(ctx context.Context, n *FolderNode)
 // SendOrder verifies a node, and tells it which state to enter: to wait, bootstrap, join or recover. An order to wait
 // carries no files. Any other order carries the node's files, with extraConfig appended to its configuration.
 func (t *Folder) SendOrder(ctx context.Context, n *FolderNode, start manageapi.State, extraConfig []byte) (err error) {
+	order := manageapi.Order{Start: start, TakeOver: t.TakeOver}
+	if start == manageapi.Waiting { // also an unlisted machine can be stopped, or asked for its disk
+		if err := t.verifyNodeOn(ctx, n, nodepolicy.CodeOnly()); err != nil {
+			return err
+		}
+		return n.CallJSON(ctx, manageapi.OrderPath, order, new(bool))
+	}
 	if err := t.VerifyNode(ctx, n); err != nil {
 		return err
-	}
-	order := manageapi.Order{Start: start, TakeOver: t.TakeOver}
-	if start == manageapi.Waiting {
-		return n.CallJSON(ctx, manageapi.OrderPath, order, new(bool))
 	}
 
 	order.Config = slices.Concat(n.RawConfig, extraConfig)

@@ -31,12 +31,14 @@ type initFlags struct {
 	nodes, operators, here, constraints []string
 	threshold, moves                    uint64
 	tickets, fromNodes, aws             bool
+	listMachines                        *bool // nil unless the flag was given
 	image                               clusterspec.Image
 	pccs                                pccsFlags
 }
 
 func clusterInitCommand(s *cli.Streams) *cobra.Command {
 	var f initFlags
+	var listMachines bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Generate the configuration for a new cluster",
 		Long: `Writes cluster.yaml, the management key setup.key and a folder for each node, for use with 'claviger cluster apply'. The first node
@@ -49,8 +51,12 @@ A machine could be running any code, so pin the image with --expected, and the f
 'claviger measure'. Other measurements are then refused. Without a pin, this command warns and 'claviger cluster apply' refuses to
 bootstrap. On TDX, RTMR0 comes from the machines, with a warning, unless the file of --expected has it.
 
-The other nodes join with the join key, so check the members before you use the cluster. With --tickets and --moves 0, the operators approve
-each machine. With --moves 0 alone, any machine that satisfies the node policy can take the slot of a node that has not joined yet.`,
+The command lists the nodes' machines in cluster.yaml, and no other machine then gets the root secrets. Add a spare to that list.
+If it has not seen all of them, 'claviger cluster apply' lists them at the bootstrap. On Google Cloud and Azure, where a restart can
+change the machine, and in the simulator, nothing is listed unless you give --list-machines.
+
+The other nodes join with the join key, so check the members before you use the cluster. With --tickets and --moves 0, the operators sign for
+each node that joins. With --moves 0 alone, any accepted machine can take the slot of a node that has not joined yet.`,
 		Example: `  claviger cluster init production --from-nodes --operator alice.txt --operator bob.txt --operator carol.txt \
     --expected registers.json --node kds-a.example --node kds-b.example --node kds-c.example`,
 		Args: cobra.ExactArgs(1),
@@ -63,6 +69,9 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 			if !cmd.Flags().Changed("threshold") {
 				majority := len(f.operators)/2 + 1
 				f.threshold = uint64(majority)
+			}
+			if cmd.Flags().Changed("list-machines") {
+				f.listMachines = &listMachines
 			}
 			return f.run(cmd.Context(), s, args[0])
 		},
@@ -81,6 +90,8 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 	flags.Uint64Var(&f.moves, "moves", clusterspec.DefaultMoves,
 		"`number` of times that the join key may reschedule nodes to other machines; 0 creates no join key")
 	flags.BoolVar(&f.tickets, "tickets", false, "require 'claviger cluster join' for each node after the first")
+	flags.BoolVar(&listMachines, "list-machines", false,
+		"give the root secrets only to the nodes' present machines; the default on your own servers, which --list-machines=false turns off")
 	flags.BoolVar(&f.aws, "aws", false, "accept apps on AWS from the start, as 'claviger cluster aws --allow' would later; nodes on AWS imply it")
 	f.pccs.register(cmd, "`URL` of the PCCS from which the nodes and the commands fetch collateral; default Intel's own service")
 	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
@@ -99,16 +110,19 @@ type bootstrapPlan struct {
 	Recipients []string            `json:"recipients"`
 	OpenSlots  uint64              `json:"open_slots"`      // how many machines may join without a ticket that the operators sign for each
 	Moves      *api.MovesAllowance `json:"moves,omitempty"` // the join key, and how often it may reschedule nodes
+	Machines   api.MachineLists    `json:"machines,omitzero"`
 	AWS        bool                `json:"aws,omitempty"`   // AWS evidence is allowed
 	World      string              `json:"world,omitempty"` // world file of a simulated cluster
 	Files      []string            `json:"files"`
 	Warnings   []string            `json:"warnings,omitempty"` // about values that the machines have reported, and that nothing has checked
 
-	reporters   map[string][]string // for each line of the node policy, the nodes or files that reported it
-	image       clusterspec.Image
-	overNetwork bool   // the node policy was fetched from the nodes, with --from-nodes
-	kind        string // kind of the simulated machines
-	joinKey     string // content of the secret join key file
+	reported        []machine           // in the order of the nodes, or of the files of --here
+	unlistedBecause string              // why the machines are not listed
+	reporters       map[string][]string // for each line of the node policy, the nodes or files that reported it
+	image           clusterspec.Image
+	overNetwork     bool   // the node policy was fetched from the nodes, with --from-nodes
+	kind            string // kind of the simulated machines
+	joinKey         string // content of the secret join key file
 
 	settings clusterspec.Settings // for cluster.yaml
 	pccsCA   string               // content of the file with the PCCS's certificate
@@ -121,6 +135,9 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	}
 	copies, err := f.pinImage(s, plan)
 	if err != nil {
+		return err
+	}
+	if err := f.listNodeMachines(plan); err != nil {
 		return err
 	}
 	if len(plan.reporters) > 0 {
@@ -286,6 +303,8 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, p
 		if err != nil {
 			return false, err
 		}
+		m.origin = name
+		plan.reported = append(plan.reported, m)
 		line := lines[0] // one text yields one line
 		plan.NodePolicy = append(plan.NodePolicy, line)
 		plan.reporters[line] = append(plan.reporters[line], name)
@@ -340,6 +359,7 @@ func (plan *bootstrapPlan) write(w io.Writer) {
 	table.Add("operators", "%d of %d must sign", plan.Threshold, len(plan.Operators))
 	table.List("", plan.Operators)
 	writeAdmission(table, plan.OpenSlots, plan.Moves)
+	table.List("machines", plan.describeMachines())
 	clusterstatus.WriteAWS(table, plan.AWS)
 	for _, n := range plan.Nodes {
 		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(plan.Dir, n.Slot))
@@ -397,7 +417,7 @@ func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
 	if moves == nil {
 		table.Add("open slots", "%d machines may join without a ticket of the operators", open)
 		if open > 0 {
-			table.Add("", "  any machine that satisfies the node policy and can reach a peer port can take one, and receives the root secrets")
+			table.Add("", "  any accepted machine that satisfies the node policy and can reach a peer port can take one, and receives the root secrets")
 		}
 		return
 	}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -53,13 +54,16 @@ type machine struct {
 	Kind       string `json:"kind"`
 	Constraint string `json:"constraint"`
 	NoNodes    bool   `json:"no_nodes"`
+	MachineID  api.ID `json:"machine_id"` // zero if an early release has written the file
 
+	origin  string   // the file or the address
+	isOld   bool     // the node runs a release without lists of machines
 	process [64]byte // identifies the daemon that has answered; set only by queryMachine
 }
 
 // readMachine reads the saved output of 'claviger here'. It returns an error if no node could run on that machine.
 func readMachine(s *cli.Streams, file string) (m machine, err error) {
-	rows, err := readOutput(s, file, &m, "machine", "verified", "constraint", "nodes")
+	rows, err := readOutput(s, file, &m, "machine", "verified", "constraint", "nodes", "id of machine", "id in audits")
 	if err != nil {
 		return m, err
 	}
@@ -68,6 +72,7 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 		m.Verified = strings.HasPrefix(rows["verified"], "yes")
 		m.NoNodes = rows["nodes"] != "" // this row is printed only if the machine cannot run nodes
 		m.Constraint = rows["constraint"]
+		m.MachineID, _ = api.ParseID(cmp.Or(rows["id of machine"], rows["id in audits"])) // the second is of release 0.13.0
 	}
 	switch {
 	case !m.Verified:
@@ -96,7 +101,17 @@ func (f *initFlags) queryMachine(ctx context.Context, s *cli.Streams, address, d
 		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and specify one with --constraint",
 			address, view.Unnamed)
 	}
-	return machine{Simulated: view.Simulated, Constraint: view.Constraint, process: *c.pinned.Load()}, nil
+	status, err := c.AwaitStatus(ctx, defaultNodeTimeout, FailIfServing, AnyStatus) // unlike view.Status, this one is authenticated
+	if err != nil {
+		return machine{}, err
+	}
+	return machine{
+		Simulated:  view.Simulated,
+		Constraint: view.Constraint,
+		MachineID:  view.MachineID,
+		isOld:      status.Revision < api.RevisionMachines,
+		process:    *c.pinned.Load(),
+	}, nil
 }
 
 // readPublicKeys reads the saved output of 'cluster operator-key'. Its errors never quote the file's content, because the

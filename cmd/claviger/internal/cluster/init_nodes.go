@@ -88,7 +88,7 @@ func (plan *bootstrapPlan) folderFiles() []files.New {
 	if plan.pccsCA != "" {
 		list = append(list, files.New{Name: manageapi.PCCSCAFile, Content: plan.pccsCA})
 	}
-	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal())})
+	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal()) + plan.commentedMachines()})
 }
 
 // buildSpec returns the cluster.yaml of the new cluster, with setupKey as its only management key.
@@ -114,6 +114,9 @@ func (plan *bootstrapPlan) buildSpec(setupKey string) *clusterspec.Spec {
 	if plan.Moves != nil {
 		spec.Moves = plan.Moves.Allow
 		genesis.Moves = &kdsd.GenesisMoves{By: plan.Moves.Key.String(), Allow: plan.Moves.Allow}
+	}
+	if plan.unlistedBecause == "" {
+		spec.Listed = plan.machinesSection()
 	}
 	if plan.World != "" {
 		spec.Sim = map[string]string{"world": plan.World, "kind": plan.kind}

@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -40,12 +41,13 @@ func (f *setupFlags) register(cmd *cobra.Command) {
 type nodeView struct {
 	Simulated  bool              `json:"simulated"`
 	Constraint string            `json:"constraint,omitempty"`
-	Unnamed    string            `json:"unnamed,omitempty"` // why there is no constraint
+	Unnamed    string            `json:"unnamed,omitempty"`   // why there is no constraint
+	MachineID  api.ID            `json:"machine_id,omitzero"` // only from genuine evidence
 	Evidence   *quote.Verdict    `json:"evidence"`
 	Status     *manageapi.Status `json:"unverified_status"`
 
 	quote     []byte
-	satisfies func(constraints []string) error // checks the verified evidence against a node policy
+	satisfies func([]string, nodepolicy.Machines) error // checks the verified evidence against a node policy
 }
 
 func clusterNodeCommand(s *cli.Streams) *cobra.Command {
@@ -53,8 +55,9 @@ func clusterNodeCommand(s *cli.Streams) *cobra.Command {
 	var kernelHashes bool
 	cmd := &cobra.Command{
 		Use: "node ADDRESS", Short: "Show the attestation evidence of a node that is not serving yet",
-		Long: `Verifies the evidence of a node that runs 'clavigerd --setup', and prints its measurement registers and the matching constraint.
-The node needs no configuration. On TDX the constraint includes RTMR0, so it matches only machines of the same size and type.
+		Long: `Verifies the evidence of a node that runs 'clavigerd --setup', and prints its measurement registers, the matching constraint
+and the machine's id. The node needs no configuration. On TDX the constraint includes RTMR0, so it matches only machines of the
+same size and type.
 
 The evidence shows what runs at the address, not that it is your build. Compare the measurements with 'claviger measure'. Write
 ADDRESS as for 'claviger cluster init --node'.`,
@@ -83,9 +86,15 @@ ADDRESS as for 'claviger cluster init --node'.`,
 // result, and not the verification; see --kernel-hashes.
 const WithoutKernelHashes = false
 
-// AttestMachine verifies a machine's evidence, and checks it against NodePolicy unless that is nil. On success it pins c
+// admission says which code on which machines may be a node.
+type admission struct {
+	constraints []string
+	machines    nodepolicy.Machines
+}
+
+// AttestMachine verifies a machine's evidence, and checks it against admits unless that is nil. On success it pins c
 // to the attested process. If the evidence is refused, it returns both a view and an error.
-func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *MachineClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
+func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *MachineClient, kernelHashes bool, admits *admission) (*nodeView, error) {
 	status, err := c.AwaitStatus(ctx, f.Timeout, FailIfServing, AnyStatus)
 	if err != nil {
 		return nil, err
@@ -101,16 +110,19 @@ func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *Machi
 
 	view := &nodeView{Simulated: ev.Simulated, Status: status, quote: ev.Quote}
 	admit := func(v *attest.Verified, now time.Time) error {
-		view.satisfies = func(constraints []string) error { return nodepolicy.Check(constraints, v, now) }
+		view.satisfies = func(constraints []string, machines nodepolicy.Machines) error {
+			return nodepolicy.Check(constraints, machines, v, now)
+		}
+		view.MachineID = v.Claims().Platform.ID()
 		switch {
 		case v.Claims().ReportData != binding:
 			return errors.New("the quote does not belong to the process that answers")
 		case v.Claims().Debug:
 			return errors.New("the machine is in debug mode, where its host can read its memory")
-		case nodePolicy == nil:
+		case admits == nil:
 			return nil
 		}
-		return nodepolicy.Check(nodePolicy, v, now)
+		return nodepolicy.Check(admits.constraints, admits.machines, v, now)
 	}
 	judge := &quote.Judge{Verifier: verifier, Admit: admit}
 	if collateral, err := f.collateralFor(ctx, s, ev, verifier, now); err != nil {
@@ -194,6 +206,9 @@ func (v *nodeView) write(w io.Writer) {
 	}
 	if v.Evidence.Claims != nil {
 		v.Evidence.Write(w)
+	}
+	if c := v.Evidence.Claims; c != nil && c.Platform.PPID != [16]byte{} {
+		table.Add("PPID", "%x", c.Platform.PPID)
 	}
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)

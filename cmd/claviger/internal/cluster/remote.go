@@ -14,7 +14,9 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Errors that the methods of Remote return.
@@ -202,8 +204,9 @@ func (r Remote) ReadLog(ctx context.Context, position *manageapi.Entry) (text []
 type Attested struct {
 	Process    [64]byte // differs for each start of a daemon
 	Simulated  bool
-	Constraint string                           // identifies its code; may be empty
-	Satisfies  func(constraints []string) error // checks the evidence against a node policy
+	Constraint string // identifies its code; may be empty
+	MachineID  api.ID
+	Satisfies  func([]string, nodepolicy.Machines) error // checks the evidence against a node policy
 	Status     manageapi.Status
 }
 
@@ -218,6 +221,7 @@ func (s *Site) Attest(ctx context.Context, r Remote) (*Attested, error) {
 		Process:    *r.c.pinned.Load(),
 		Simulated:  view.Simulated,
 		Constraint: view.Constraint,
+		MachineID:  view.MachineID,
 		Satisfies:  view.satisfies,
 	}
 	// Fetch the status again, because view.Status was fetched before the connection was authenticated.

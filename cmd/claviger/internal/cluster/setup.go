@@ -348,7 +348,11 @@ func (t *Folder) startJoining(ctx context.Context, n *FolderNode, file *clusterf
 	if err := n.addPeers(t.Nodes); err != nil {
 		return err
 	}
-	return t.SendOrder(ctx, n, manageapi.Joining, nil)
+	if err := t.SendOrder(ctx, n, manageapi.Joining, nil); err != nil {
+		return err
+	}
+	t.Streams.Notice(fmt.Sprintf("node %s starts on the machine %s", n.Config.Slot, n.MachineID))
+	return nil
 }
 
 // awaitJoined waits for the outcome of a node's attempt to join. It always returns an error. A node that has joined starts

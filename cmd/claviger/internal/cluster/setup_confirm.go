@@ -45,7 +45,8 @@ func (t *Folder) confirmGenesis(ctx context.Context, keys []string) (waits bool,
 	for _, warning := range reportedValueWarnings(s, m.NodePolicy, t.pinnedImage(), t.Dir) {
 		fmt.Fprintln(s.Err, warning)
 	}
-	const question = "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign"
+	const question = "Check the machine's id, the operators' keys, and each line of the node policy, including its firmware. " +
+		"A bootstrap cannot be changed later.\nType yes to sign"
 	if !t.Confirmed && !AskForYes(ctx, s, question) {
 		return false, fmt.Errorf(
 			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node %s'",

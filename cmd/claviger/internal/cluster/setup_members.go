@@ -246,7 +246,7 @@ func (t *Folder) checkMember(ctx context.Context, n *FolderNode, clusterState ap
 	if err != nil {
 		return err
 	}
-	if err := attested.Satisfies(clusterState.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
+	if err := attested.Satisfies(clusterState.NodePolicyNow, nodepolicy.CodeOnly()); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
 	if attested.Status.Role != manageapi.Admin {

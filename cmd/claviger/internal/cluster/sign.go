@@ -89,13 +89,22 @@ type adminChange struct {
 // run reads the cluster's state, and calls the build function to get the body of the statement and the lines that describe
 // it. It then signs and submits the statement as far as the flags allow, and prints the result.
 func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error)) error {
+	return f.runWithView(cmd, s, func(_ context.Context, v *connect.View) (api.AdminBody, []string, error) {
+		return build(v.Now, v.Manifest)
+	})
+}
+
+// runWithView is like run, for a statement whose build function asks the cluster for more than its status.
+func (f *statementFlags) runWithView(
+	cmd *cobra.Command, s *cli.Streams, build func(context.Context, *connect.View) (api.AdminBody, []string, error),
+) error {
 	protected := slices.Concat(f.keys, journal.Paths(f.keys...)) // --out must not overwrite these files
 	if err := files.Keeps(f.out, protected); err != nil {
 		return err
 	}
 	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx) // a follower may not have applied the last statement yet
-		body, says, err := build(v.Now, v.Manifest)
+		body, says, err := build(ctx, v)
 		if err != nil {
 			return err
 		}
@@ -355,6 +364,8 @@ func commandThatShows(body api.AdminBody) string {
 		return "claviger cluster team " + body.Name
 	case *api.TeamRights:
 		return "claviger cluster rights " + body.Name
+	case *api.MachineLists:
+		return "claviger cluster machines"
 	}
 	return "claviger cluster status"
 }

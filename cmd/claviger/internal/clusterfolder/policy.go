@@ -23,6 +23,8 @@ type SavedPolicy struct {
 	Epoch     uint64 `json:"epoch"`
 	Manifest  []byte `json:"manifest"`
 	Signed    []byte `json:"node_policy_signed,omitempty"`
+
+	Machines api.MachineCounts `json:"machines,omitzero"` // shows whether cluster.yaml has lost a list
 }
 
 // ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest. It also returns the
@@ -37,6 +39,21 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 		return policy, 0, fmt.Errorf("%s: %w", name, err)
 	}
 	return latest.policy, latest.epoch, nil
+}
+
+// RecordedMachines returns the lengths of the cluster's lists of machines, as a PolicyFile has them. It returns zero for a missing
+// or damaged file, because ReadPolicy reports those.
+func RecordedMachines(name string) (counts api.MachineCounts) {
+	raw, _ := durable.Read(name, manageapi.MaxMessage)
+	text, _ := textfile.Text(raw)
+	for _, version := range MergedVersions(text) {
+		var saved SavedPolicy
+		if json.Unmarshal(version, &saved) == nil {
+			counts.Nodes = max(counts.Nodes, saved.Machines.Nodes)
+			counts.Workloads = max(counts.Workloads, saved.Machines.Workloads)
+		}
+	}
+	return counts
 }
 
 // seenPolicy is a node policy, with the epoch in which it was seen in force.
@@ -128,6 +145,6 @@ func SavePolicy(dir string, c *api.Cluster) error {
 	if err := CheckPolicy(dir, c); err != nil {
 		return err
 	}
-	raw, _ := json.Marshal(SavedPolicy{ClusterID: c.ClusterID, Epoch: c.Epoch, Manifest: c.Manifest, Signed: c.PolicySigned})
+	raw, _ := json.Marshal(SavedPolicy{ClusterID: c.ClusterID, Epoch: c.Epoch, Manifest: c.Manifest, Signed: c.PolicySigned, Machines: c.Machines})
 	return Write(dir, PolicyFile, append(raw, '\n'))
 }

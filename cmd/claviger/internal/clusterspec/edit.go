@@ -2,6 +2,7 @@ package clusterspec
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -33,8 +35,17 @@ func RaiseMinEpoch(dir string, epoch uint64) error {
 // SetNode sets the address of a slot in cluster.yaml.
 func SetNode(dir, slot, address string) error { return setValue(dir, "nodes", slot, address) }
 
-// setValue sets one key in a section of a cluster.yaml that Parse has accepted. It preserves the operators' comments.
+// SetListedNodes sets machines.nodes in cluster.yaml.
+func SetListedNodes(dir string, list *machines.List) error {
+	return setYAML(dir, "machines", "nodes", list.YAML())
+}
+
 func setValue(dir, sectionKey, key, text string) error {
+	return setYAML(dir, sectionKey, key, &yaml.Node{Kind: yaml.ScalarNode, Value: text})
+}
+
+// setYAML sets one key in a section of a cluster.yaml that Parse has accepted. It preserves the operators' comments.
+func setYAML(dir, sectionKey, key string, replacement *yaml.Node) error {
 	name := filepath.Join(dir, File)
 	raw, err := durable.Read(name, config.MaxFile)
 	if err != nil {
@@ -50,7 +61,8 @@ func setValue(dir, sectionKey, key, text string) error {
 		*section = yaml.Node{Kind: yaml.MappingNode}
 	}
 	value := valueOf(section, key)
-	*value = yaml.Node{Kind: yaml.ScalarNode, Value: text, LineComment: value.LineComment}
+	replacement.LineComment = value.LineComment
+	*value = *replacement
 
 	var edited bytes.Buffer
 	encoder := yaml.NewEncoder(&edited)
@@ -59,7 +71,7 @@ func setValue(dir, sectionKey, key, text string) error {
 		return err
 	}
 	if _, err := Parse(edited.Bytes()); err != nil {
-		return fmt.Errorf("cannot set %s.%s to %s in %s: %w", sectionKey, key, text, name, err)
+		return fmt.Errorf("cannot set %s.%s to %s in %s: %w", sectionKey, key, cmp.Or(replacement.Value, "a list"), name, err)
 	}
 	return clusterfolder.Write(dir, File, edited.Bytes())
 }

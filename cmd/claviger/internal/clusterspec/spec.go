@@ -15,6 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/fnd"
@@ -56,6 +57,7 @@ type Settings = map[string]any
 type layout[Node, FunctionHost any] struct {
 	Nodes       map[string]string `yaml:"nodes"` // addresses by slot
 	Image       Image             `yaml:"image,omitempty"`
+	Listed      machines.Section  `yaml:"machines,omitempty"`
 	Access      map[string]Grant  `yaml:"access"`
 	Moves       uint64            `yaml:"moves"` // how many times a new join key may reschedule nodes; 0 means no join key
 	Settings    Node              `yaml:"settings,omitempty"`
@@ -72,7 +74,7 @@ type layout[Node, FunctionHost any] struct {
 
 // Restrictions implements config.Restricted.
 func (layout[Node, FunctionHost]) Restrictions() []string {
-	return []string{"image", "moves", "settings.min_epoch", "settings.min_node_policy"}
+	return []string{"image", "machines", "moves", "settings.min_epoch", "settings.min_node_policy"}
 }
 
 // Spec is the content of cluster.yaml.
@@ -125,7 +127,7 @@ func Parse(raw []byte) (*Spec, error) {
 		timeServersErr = fmt.Errorf("time_servers: %w", timeServersErr)
 	}
 	_, accessErr := s.Grants()
-	if err := errors.Join(s.checkMachines(), s.checkSettings(), timeServersErr, accessErr); err != nil {
+	if err := errors.Join(s.checkMachines(), s.Listed.Check(), s.checkSettings(), timeServersErr, accessErr); err != nil {
 		return nil, err
 	}
 	// Check the settings as a node would, on the configuration of one slot. checkMachines has made sure that there is one.
@@ -155,6 +157,7 @@ func decodeSpec(raw []byte) (*Spec, error) {
 	s := &Spec{
 		Nodes:       typed.Nodes,
 		Image:       typed.Image,
+		Listed:      typed.Listed,
 		Access:      typed.Access,
 		Moves:       typed.Moves,
 		Settings:    written.Settings,
@@ -259,6 +262,9 @@ func (s *Spec) checkMachines() error {
 var generatedKeys = []string{"slot", "advertise", "data", "cluster", "join", "join_key", "genesis", "recovery", "sim", "address"}
 
 func (s *Spec) checkSettings() error {
+	if s.Genesis != nil && s.Genesis.Machines != nil {
+		return errors.New("genesis.machines is generated from the section machines; move the lists there")
+	}
 	for _, settings := range []Settings{s.Settings, s.Functions.Settings} {
 		for _, key := range generatedKeys {
 			if _, set := settings[key]; set {

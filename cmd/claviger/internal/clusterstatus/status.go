@@ -370,6 +370,7 @@ func (c *View) Write(w io.Writer) {
 	if c.Level >= state.LevelClosing {
 		WriteCloseAfterLoss(table, &c.Cluster)
 	}
+	writeMachines(table, &c.Cluster)
 	if days := c.staleCollateralDays(c.clusterTime()); days > 0 {
 		table.Add("collateral",
 			"IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)

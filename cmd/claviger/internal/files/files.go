@@ -219,7 +219,7 @@ const maxKeyText = 4 << 10
 // ReadKey reads a secret key of 32 bytes in hex. If the file is malformed, the error's text is malformedFormat, formatted
 // with the file's name. Errors never contain the key.
 func ReadKey(s *cli.Streams, name, malformedFormat string) ([]byte, error) {
-	text, err := s.ReadText(name, maxKeyText)
+	text, err := s.ReadKeyText(name, maxKeyText)
 	if err != nil {
 		return nil, err
 	}

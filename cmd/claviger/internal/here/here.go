@@ -45,7 +45,7 @@ type findings struct {
 	Policy     string            `json:"policy,omitempty"`     // the same constraint as lines for a policy document
 	Kinds      []platform.Report `json:"kinds"`                // the checks for each kind of TEE that was probed
 
-	MachineID string `json:"machine_id,omitempty"` // as the audit trail shows it; only from genuine evidence
+	MachineID string `json:"machine_id,omitempty"` // as lists of machines and the audit trail have it; only from genuine evidence
 
 	Weak     []string `json:"weak,omitempty"`     // the ways in which the constraint accepts more than it seems to
 	Reported string   `json:"reported,omitempty"` // the caveat for an RTMR0 that --rtmr0 has added
@@ -412,7 +412,7 @@ func (v *findings) printText(w io.Writer) {
 	}
 	table.Add("machine", "%s", v.Title)
 	if v.MachineID != "" {
-		table.Add("id in audits", "%s", v.MachineID) // 'cluster init --here' accepts only one row that begins with "machine"
+		table.Add("id of machine", "%s", v.MachineID) // 'cluster init --here' accepts only one row that begins with "machine"
 	}
 	table.Add("evidence", "obtained in %.2f s", v.Seconds)
 	switch {

@@ -24,6 +24,8 @@ type operatorHistory struct {
 	records    []operatorRecord // by epoch and sequence number
 	recoveries []*api.RecoveryStatement
 	seenEpochs map[uint64]bool // the epochs that are known to have begun
+
+	listsOfEpoch map[uint64]*api.MachineLists // that each recovery has signed; nil for one without lists
 }
 
 // LostOperatorStatements returns a task for each of the operators' statements that the cluster has lost and that no journal
@@ -43,7 +45,7 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 // newOperatorHistory verifies the operators' entries. It leaves out each one that no current operator has signed, and returns
 // an error for it.
 func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []journal.Entry) (h *operatorHistory, damage []error) {
-	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}}
+	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}, listsOfEpoch: map[uint64]*api.MachineLists{}}
 	for _, e := range entries {
 		h.seenEpochs[e.Epoch] = true
 		if e.Operator == nil && e.Recovery == nil {
@@ -60,6 +62,7 @@ func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []jour
 		}
 		if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
 			h.recoveries = append(h.recoveries, recovery)
+			h.listsOfEpoch[recovery.Epoch] = e.Machines
 		} else if st, err := api.ParseAdmin(e.Operator); err == nil {
 			h.records = append(h.records, operatorRecord{st, e})
 		}
@@ -92,7 +95,7 @@ func (h *operatorHistory) isLost(r operatorRecord) bool {
 // isSettled reports whether h.records[i] needs no task even if it is lost.
 func (h *operatorHistory) isSettled(i int) bool {
 	r := h.records[i]
-	if r.entry.Refused || r.Epoch >= h.cluster.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket {
+	if r.entry.Refused || r.Epoch >= h.cluster.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket || h.isRestoredByRecovery(r) {
 		return true
 	}
 	for j, o := range h.records {
@@ -111,6 +114,21 @@ func (h *operatorHistory) isSettled(i int) bool {
 		// refused something, allowed it and refused it again, the first refusal is dropped. If both refusals were listed,
 		// repeating the first would also count as repeating the second.
 		if isLater && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body) {
+			return true
+		}
+	}
+	return false
+}
+
+// isRestoredByRecovery reports whether r lists machines, and a later recovery has begun its epoch with the same lists.
+func (h *operatorHistory) isRestoredByRecovery(r operatorRecord) bool {
+	body, err := r.Open()
+	lost, listsMachines := body.(*api.MachineLists)
+	if err != nil || !listsMachines {
+		return false
+	}
+	for epoch, lists := range h.listsOfEpoch {
+		if epoch > r.Epoch && h.seenEpochs[epoch] && lists != nil && lists.Equal(lost) {
 			return true
 		}
 	}
@@ -174,6 +192,8 @@ func (r operatorRecord) settingName() string {
 		return "whether a stopping node gives up its vote"
 	case *api.CloseAfterLoss:
 		return "whether policies stay closed after a loss"
+	case *api.MachineLists:
+		return "the lists of machines"
 	}
 	return ""
 }

@@ -58,6 +58,9 @@ type Entry struct {
 	Says     []string       `json:"says,omitempty"`     // a description for people
 	Proof    []api.Approval `json:"proof,omitempty"`    // an operator's signature of this entry
 
+	// Machines are the lists that the operator has signed with a bootstrap or a recovery.
+	Machines *api.MachineLists `json:"machines,omitempty"`
+
 	Skip    api.ID `json:"skip,omitzero"`     // the hash of a lost statement that the key's owner has decided not to repeat
 	Applied api.ID `json:"applied,omitzero"`  // the hash of an uncertain change that the key's owner has declared applied
 	GivenUp api.ID `json:"given_up,omitzero"` // the hash of a statement whose removals the key's owner no longer insists on

@@ -19,8 +19,12 @@ import (
 // Entry does not invalidate existing proofs.
 func (e *Entry) proofText() []byte {
 	// The lists are copied so that nil and empty both encode as [].
-	text, _ := json.Marshal([]any{"claviger/journal/v1", e.Cluster, e.Epoch, e.Index, e.Done, e.Refused, e.Operator, e.Recovery,
-		append([]string{}, e.Command...), append([]string{}, e.Says...)})
+	fields := []any{"claviger/journal/v1", e.Cluster, e.Epoch, e.Index, e.Done, e.Refused, e.Operator, e.Recovery,
+		append([]string{}, e.Command...), append([]string{}, e.Says...)}
+	if e.Machines != nil {
+		fields = append(fields, e.Machines)
+	}
+	text, _ := json.Marshal(fields)
 	return text
 }
 

@@ -123,6 +123,37 @@ func (last *NodePolicy) permits(given api.NodePolicy, constraint string) bool {
 	return slices.Contains(last.Constraints, constraint)
 }
 
+// MachineLists returns the lists of machines that the operator has signed for a cluster, in the order of its history. They count
+// as in LastNodePolicy.
+func (signed Signer) MachineLists(cluster api.ID) (history []api.MachineLists) {
+	type signedLists struct {
+		epoch uint64
+		lists *api.MachineLists
+	}
+	var all []signedLists
+	for _, e := range signed { // these begin their epochs, so they come first
+		if e.Cluster != cluster || e.Machines == nil {
+			continue
+		}
+		epoch := e.Epoch
+		if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
+			epoch = recovery.Epoch
+		}
+		all = append(all, signedLists{epoch, e.Machines})
+	}
+	for _, st := range signed.effectiveStatements(cluster) {
+		body, err := st.Open()
+		if lists, ok := body.(*api.MachineLists); err == nil && ok {
+			all = append(all, signedLists{st.Epoch, lists})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b signedLists) int { return cmp.Compare(a.epoch, b.epoch) })
+	for _, s := range all {
+		history = append(history, *s.lists)
+	}
+	return history
+}
+
 // operatorStatement is a parsed statement of the operators, with its entry.
 type operatorStatement struct {
 	*api.AdminStatement

@@ -204,7 +204,7 @@ func (a *applier) converge(ctx context.Context) error {
 		}
 		problems := problemsOf(p.machines)
 		if problems == nil && len(p.steps) == 0 {
-			problems = p.checkOutcome(ctx)
+			problems = errors.Join(p.checkOutcome(ctx), p.checkListsInForce())
 		}
 		a.result.ClusterID = p.view.ClusterID
 		if a.dryRun {
@@ -291,10 +291,16 @@ func (a *applier) bootstrap(ctx context.Context) error {
 		if m.isServing() {
 			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it", manageapi.ClusterFile)
 		} else if m.problem == nil {
-			m.problem = m.checkConstraints(genesis.NodePolicy)
+			m.problem = a.checkCode(m, genesis.NodePolicy)
 		}
 	}
 	if err := errors.Join(err, problemsOf(nodes)); err != nil {
+		return err
+	}
+	if err := a.listOnFirstUse(nodes); err != nil {
+		return err
+	}
+	if err := a.checkFirstNode(nodes[0]); err != nil {
 		return err
 	}
 

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -31,7 +32,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	must(t, err)
 	m := p.nodes[0]
 	m.Constraint = regexp.MustCompile(`RTMR0:\w+`).ReplaceAllString(m.Constraint, "RTMR0:"+strings.Repeat("ee", 48))
-	m.Satisfies = func(lines []string) error {
+	m.Satisfies = func(lines []string, _ nodepolicy.Machines) error {
 		if !slices.Contains(lines, m.Constraint) {
 			return errors.New("other code")
 		}

@@ -56,6 +56,9 @@ func (a *applier) makePlan(ctx context.Context, isFirstRound bool) (p *plan, err
 	if p.view.Ended || quorumIsLost {
 		return nil, errors.Join(fmt.Errorf("the cluster has no quorum. Stop no node that still runs, and see %s", connect.RecoveryPage), problemsOf(p.nodes))
 	}
+	if err := p.excludeUnlisted(); err != nil {
+		return nil, err
+	}
 	if err := p.choosePolicy(); err != nil {
 		return nil, err
 	}
@@ -63,7 +66,10 @@ func (a *applier) makePlan(ctx context.Context, isFirstRound bool) (p *plan, err
 
 	// 1. Send keys and files first, so that revoking a stolen management key does not wait for any signature.
 	filesErr := p.planFiles(isFirstRound) // reported at the end, together with any error of planRestarts
-	// 2. New code and a new join key must be allowed before a node needs them.
+	// 2. New machines, new code and a new join key must be allowed before a node needs them.
+	if err := p.planMachineLists(ctx); err != nil {
+		return nil, err
+	}
 	p.planPolicy()
 	p.planJoinKey()
 	// 3. New nodes join before others leave, and a dead node is removed before restarts depend on its vote. Nodes that have
@@ -141,11 +147,16 @@ func (p *plan) choosePolicy() (err error) {
 // allowedConstraints lists the builds that may receive files: those of the current node policy and of the desired one.
 func (p *plan) allowedConstraints() []string { return slices.Concat(p.view.NodePolicyNow, p.policy) }
 
-// checkCode verifies what a machine runs: a node against nodePolicy, and a function host against its pinned image.
+// checkCode verifies that a machine is listed, and what it runs: a node against nodePolicy, and a function host against its
+// pinned image.
 func (a *applier) checkCode(m *machine, nodePolicy []string) error {
-	switch {
-	case m.problem != nil:
+	if m.problem != nil {
 		return m.problem
+	}
+	if err := a.checkListed(m); err != nil {
+		return err
+	}
+	switch {
 	case !m.Functions:
 		return m.checkConstraints(nodePolicy)
 	case a.functionPins.Constraints != nil:
@@ -269,7 +280,8 @@ const rtmr0Warning = "WARNING: this RTMR0 comes from a machine. It covers the ho
 func (p *plan) planStarts(machines []*machine) {
 	for _, m := range machines {
 		if m.problem == nil && !m.isServing() {
-			p.addStep(func(ctx context.Context) error { return p.startMachine(ctx, m) }, "configure and start %s at %s", m, m.Host)
+			p.addStep(func(ctx context.Context) error { return p.startMachine(ctx, m) },
+				"configure and start %s at %s\non the machine %s", m, m.Host, m.MachineID)
 			if p.dryRun && m.Status.Problem != "" { // a real run reports it if the node does not become ready
 				p.Streams.Notice(fmt.Sprintf("%s reports %+.1000q", m, m.Status.Problem))
 			}

@@ -51,7 +51,14 @@ var revocables = []revocable{
 	{
 		name: rowBuild, kinds: []string{string(govern.Change)}, site: policySite, signers: twoApprovers,
 		removal: func(*revokedSite) string { return "policy revoke acme/shop " + sgxBuild("old") },
-		inForce: func(s *revokedSite) bool { return s.runUnlessRefused(s.deriveLine("old", 3), "denied") },
+		inForce: func(s *revokedSite) bool {
+			var cluster api.Cluster
+			s.runJSON(&cluster, "cluster status")
+			if cluster.ClosedPolicies > 0 { // a request would wait, so look at what the reopening would release
+				return strings.Contains(s.mustRun("policy show acme/shop"), strings.Fields(sgxBuild("old"))[0][len("C:"):])
+			}
+			return s.runUnlessRefused(s.deriveLine("old", 3), "denied")
+		},
 	},
 	{
 		name: rowApprover, kinds: []string{string(govern.Change)}, site: policySite, signers: twoApprovers,
@@ -169,6 +176,7 @@ var revocables = []revocable{
 
 // kindsWithoutRow says why the other kinds of statements have no row.
 var kindsWithoutRow = map[string]string{
+	api.AdminMachines:               "a restore takes the lists from the operators, and not from its history; machine_lists_test.go plays their removals",
 	string(govern.Create):           "only grants",
 	string(govern.RotateKeys):       "only adds a key version",
 	string(govern.EnableKeys):       "is the deliberate return of a disabled version",

@@ -14,7 +14,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -44,7 +43,10 @@ func pendingStatementName(epoch, sequence uint64, args []string) string {
 func (s *site) runStatement(ctx context.Context, args []string) (result statementResult, err error) {
 	var out bytes.Buffer
 	root := &cobra.Command{Use: "claviger", SilenceErrors: true, SilenceUsage: true}
-	root.AddCommand(cluster.Command(&cli.Streams{Env: s.Streams.Env, In: s.Streams.In, Out: &out, Err: s.Streams.Err, JSON: true}))
+	streams := *s.Streams
+	streams.Out = &out
+	streams.JSON = true
+	root.AddCommand(cluster.Command(&streams))
 	args = append([]string{"cluster"}, args...)
 	args = append(args, "--cluster", s.connectFlags().Cluster, "--min-epoch", fmt.Sprint(s.epoch))
 	if s.Sim != "" {

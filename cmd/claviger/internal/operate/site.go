@@ -176,7 +176,7 @@ func (m *machine) isServing() bool { return m.problem == nil && m.Status.State =
 // checkConstraints verifies that the machine satisfies one of the constraints. It tolerates an outdated TCB, because such
 // a machine must remain manageable.
 func (m *machine) checkConstraints(constraints []string) error {
-	if err := m.Satisfies(constraints); !errors.Is(err, nodepolicy.ErrOutdated) {
+	if err := m.Satisfies(constraints, nodepolicy.CodeOnly()); !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
 	return nil

@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -56,7 +57,7 @@ claviger_raft_snapshot_index 0
 		Machine: clusterspec.Machine{Name: slot},
 		Attested: &cluster.Attested{
 			Status:    manageapi.Status{State: manageapi.Serving, ServerID: id},
-			Satisfies: func([]string) error { return nil },
+			Satisfies: func([]string, nodepolicy.Machines) error { return nil },
 		},
 		remote: cluster.NewRemote(server.Listener.Addr().String(), tls.Certificate{}),
 	}

@@ -295,6 +295,9 @@ func (p *plan) awaitRestart(ctx context.Context, old *machine) error {
 	if err != nil {
 		return err
 	}
+	if err := p.checkListed(m); err != nil {
+		return fmt.Errorf("%s has restarted, but %w", m, err)
+	}
 	if err := p.checkCode(m, p.policy); err != nil {
 		return fmt.Errorf("the machine has restarted, but not with the pinned image: %w", err)
 	}

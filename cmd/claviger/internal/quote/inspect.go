@@ -30,8 +30,9 @@ type inspection struct {
 	Azure *azureFields   `json:"azure,omitempty"`
 	Nitro *nitroFields   `json:"nitro,omitempty"` // for both NitroTPM and Nitro Enclaves
 
-	Platform *pckPlatform `json:"platform,omitempty"`
-	PCKError string       `json:"platform_error,omitempty"` // why Platform is absent
+	Platform  *pckPlatform `json:"platform,omitempty"`
+	MachineID string       `json:"machine_id,omitempty"`     // for the lists in cluster.yaml
+	PCKError  string       `json:"platform_error,omitempty"` // why Platform is absent
 
 	report *snp.Report    // the source of SNP, for the text output
 	pcrs   map[int][]byte // the source of Azure.PCRs, for the text output
@@ -143,6 +144,9 @@ func inspectQuote(q *attest.Quote, size int) *inspection {
 	}
 
 	p, err := attest.PlatformOf(q)
+	if err == nil {
+		in.MachineID = fmt.Sprintf("%x", p.ID())
+	}
 	switch {
 	case err != nil:
 		in.PCKError = err.Error()
@@ -195,6 +199,9 @@ func (in *inspection) writeText(w io.Writer) {
 		table.Add("platform", "AMD %s", p.CA)
 	default:
 		table.Add("platform", "FMSPC %s, PCE %s, %s CA", p.FMSPC, p.PCEID, p.CA)
+	}
+	if in.MachineID != "" {
+		table.Add("machine id", "%s", in.MachineID)
 	}
 }
 

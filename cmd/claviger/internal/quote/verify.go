@@ -283,6 +283,7 @@ func (v *Verdict) Write(w io.Writer) {
 	writeMeasurements(table, c)
 	table.Add("debug", "%v", c.Debug)
 	table.Add("report data", "%v", hex.EncodeToString(c.ReportData[:]))
+	table.Add("machine id", "%x", c.Platform.ID())
 
 	if c.SNP != nil {
 		key := fmt.Sprintf("key of chip %.8x…", c.Platform.ChipID)

@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -59,13 +60,18 @@ type recoverFlags struct {
 	bundle      string   // file with collateral that the operator has fetched
 	trust       collateral.TrustFlags
 
-	namedPolicy api.NodePolicy // the node policy that the flags select; set by newJudge; its version is 0 for --constraint
+	machinesFile string
+	ownFolder    string // the cluster folder with the lists of machines, if it is not that of policyFile
+
+	listed      machines.Section // set by newJudge
+	namedPolicy api.NodePolicy   // the node policy that the flags select; set by newJudge; its version is 0 for --constraint
 }
 
 func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed to sign or to return a share")
 	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` of the current node policy, where it has changed since the genesis; may be repeated")
 	flags.StringVar(&f.policyFile, "node-policy", "", "`file` node-policy.json from your own copy of the cluster's folder, in place of --constraint")
+	flags.StringVar(&f.machinesFile, "machines", "", "`file` cluster.yaml with your lists of machines; default the one beside --node-policy")
 	flags.StringArrayVar(&f.admit, "admit", nil,
 		"`constraint` of a newer build that runs the recovery, to add to the node policy; verify it first; may be repeated")
 	flags.StringVar(&f.bundle, "bundle", "",
@@ -146,6 +152,7 @@ type recoveryView struct {
 	Threshold int    `json:"signatures_needed"`
 	Operators int    `json:"operators"`
 	Simulated bool   `json:"simulated"`
+	Machine   api.ID `json:"machine_id"`
 	*node.RecoveryReport
 }
 
@@ -174,6 +181,11 @@ func (f *recoverFlags) openReport(s *cli.Streams, name string) (*verifiedReport,
 		return nil, err
 	}
 
+	machine, err := r.Machine()
+	if err != nil {
+		return nil, err
+	}
+
 	verified := &verifiedReport{report: &r, manifest: m, id: id, judge: j}
 	operators := verified.operatorsOf(r.Archive(r.Newest))
 	verified.view = &recoveryView{
@@ -182,13 +194,14 @@ func (f *recoverFlags) openReport(s *cli.Streams, name string) (*verifiedReport,
 		Threshold:      signaturesNeeded(operators),
 		Operators:      len(operators.Keys),
 		Simulated:      m.Root.Simulated,
+		Machine:        machine,
 		RecoveryReport: &r,
 	}
 	return verified, nil
 }
 
 // newJudge returns the inputs for verifying a recovering enclave of the cluster with this manifest, and sets
-// f.namedPolicy. It also returns a function that adds advice to a verification error.
+// f.namedPolicy and f.listed. It also returns a function that adds advice to a verification error.
 func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, explain func(error) error, err error) {
 	m, err := api.ParseManifest(manifest)
 	if err != nil {
@@ -217,6 +230,11 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 	default:
 		f.namedPolicy = m.FirstNodePolicy()
 	}
+	f.listed, err = f.readListedMachines(s)
+	if err != nil {
+		return j, nil, err
+	}
+	j.Machines = f.listed.Nodes.Machines()
 	explain = func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }
 	return j, explain, nil
 }
@@ -296,6 +314,7 @@ func (v *recoveryView) write(w io.Writer) {
 	}
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	table.Add("enclave", "%s, which satisfies the node policy and has read what follows", v.Enclave)
+	table.Add("machine id", "%s", v.Machine)
 	table.List("roots", v.describeRoots())
 	fmt.Fprintln(w)
 	v.writeArchives(w)

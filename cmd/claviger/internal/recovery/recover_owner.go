@@ -32,7 +32,7 @@ type ownerFlags struct {
 const ignoreJournalFlag = "ignore-journal-unsafe"
 
 func (f *ownerFlags) registerIgnoreJournal(flags *pflag.FlagSet) {
-	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although a journal or the cluster folder contradicts the cluster, its node policy or its operators")
+	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although a journal or the cluster folder contradicts the cluster, its node policy, its machines or its operators")
 }
 
 var ownerLine = regexp.MustCompile(`(?m)^` + cluster.OwnerComment + `([0-9a-f]{64})\s*$`)
@@ -86,19 +86,18 @@ func checkJournalError(s *cli.Streams, readErr error, tolerable bool) error {
 // the owner's own files: by the comment in the share key file, and by the key NAME.key beside NAME-share.key. It does not
 // use a cluster's list of recipients, because anybody can bootstrap a cluster with another person's recipient.
 func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
-	target, err := filepath.EvalSymlinks(shareKey)
-	if err != nil || !cluster.IsRegularFile(target) {
-		return nil, nil // the share key may be a pipe, which cannot be read twice
-	}
 	var keys [][]byte
-	if text, err := s.ReadText(shareKey, cluster.MaxOutputFile); err == nil {
+	if text, err := s.ReadKeyText(shareKey, cluster.MaxOutputFile); err == nil {
 		if match := ownerLine.FindSubmatch(text); match != nil {
 			key, _ := hex.DecodeString(string(match[1]))
 			keys = append(keys, key)
 		}
 		clear(text)
 	}
-	paths := journalsIn(".", filepath.Dir(shareKey), filepath.Dir(target))
+	paths := journalsIn(".")
+	if target, err := filepath.EvalSymlinks(shareKey); err == nil && cluster.IsRegularFile(target) { // a pipe has nothing beside it
+		paths = append(paths, journalsIn(filepath.Dir(shareKey), filepath.Dir(target))...)
+	}
 	if owner, _, found := strings.Cut(filepath.Base(shareKey), "-share"); found {
 		name := filepath.Join(filepath.Dir(shareKey), owner+".key")
 		if key, err := files.ReadOperator(s, name); err == nil {

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -24,6 +25,7 @@ type returnFlags struct {
 	ownerFlags
 	request, out  string
 	genesisPolicy bool // the operator confirms that the node policy is still that of the genesis
+	yes           bool
 	shares, with  []string
 }
 
@@ -42,6 +44,9 @@ The command compares them with the journal of the operator who owns the share ke
 that this operator has revoked. It looks for the journal beside the share key, in the current folder, and beside --key.
 Without such a journal it warns that nothing has confirmed the cluster.
 
+If your cluster.yaml lists machines, the enclave must run on one of them. In any case the command shows the machine's id
+before it writes a share, and asks you at a terminal.
+
 The share is encrypted to this one enclave, so neither the host nor a later boot can read it. It is written to --out
 together with the shares from --with.
 At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the request, where the enclave expects it.`,
@@ -49,7 +54,7 @@ At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the 
   claviger cluster recover return --request recovery-request.json --cluster-id 4fe6… --genesis-policy --share-key alice-share.key --out alice.json
   claviger cluster recover return --request recovery-request.json --cluster-id 4fe6… --genesis-policy --share share-2-9f31c0aa.age --share-key bob-share.key --with alice.json`,
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return f.run(s) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.request, "request", "", "`file` that the recovering enclave wrote")
@@ -59,6 +64,7 @@ At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the 
 		"`file` with the age key that decrypts your share in memory; without --share, the share is taken from the cluster's folder; may be repeated")
 	flags.StringArrayVar(&f.operatorKeys, "key", nil, "`file` with your operator key, whose journal confirms the cluster; nothing is signed with it")
 	f.registerIgnoreJournal(flags)
+	flags.BoolVar(&f.yes, "yes", false, "do not ask at a terminal whether the machine is yours")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with encrypted shares of others; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the encrypted shares to")
 	f.register(flags)
@@ -70,6 +76,8 @@ type requestView struct {
 	ClusterID  string   `json:"cluster_id"`
 	Name       string   `json:"name"`
 	Enclave    api.ID   `json:"enclave"`
+	Machine    api.ID   `json:"machine_id"`
+	Listed     bool     `json:"machine_listed"` // the operators list machines, and this is one of them
 	Simulated  bool     `json:"simulated"`
 	Genesis    bool     `json:"genesis_policy"` // the enclave was verified against the node policy of the genesis
 	NodePolicy []string `json:"node_policy"`    // the policy that the enclave was verified against
@@ -83,7 +91,7 @@ type requestView struct {
 	neededIsExact bool
 }
 
-func (f *returnFlags) run(s *cli.Streams) error {
+func (f *returnFlags) run(ctx context.Context, s *cli.Streams) error {
 	if f.request == "" {
 		return cli.Usagef("--request is missing; it is in data/recovery/%s of the recovering node", node.RecoveryRequestFile)
 	}
@@ -101,7 +109,11 @@ func (f *returnFlags) run(s *cli.Streams) error {
 		s.Notice(unconfirmedWarning)
 	}
 	if len(f.shares) > 0 || len(f.with) > 0 {
-		if err := f.writeSealedShares(s, r, view); err != nil {
+		approved, err := approveMachine(ctx, s, r, view, f.yes)
+		if err != nil {
+			return err
+		}
+		if err := f.writeSealedShares(s, approved, view); err != nil {
 			return err
 		}
 	}
@@ -166,7 +178,16 @@ func (f *returnFlags) verifyRequest(s *cli.Streams) (*node.RecoveryRequest, *req
 	if err != nil {
 		return nil, nil, fmt.Errorf("no share was returned: %w", err)
 	}
+	if err := f.confirmMachines(s, id, f.listed); err != nil {
+		return nil, nil, fmt.Errorf("no share was returned: %w", err)
+	}
+	machine, err := r.Machine()
+	if err != nil {
+		return nil, nil, err
+	}
 	view := &requestView{
+		Machine:    machine,
+		Listed:     slices.Contains(j.Machines, machine),
 		ClusterID:  id.String(),
 		Name:       m.Name,
 		Enclave:    r.Enclave,
@@ -188,8 +209,9 @@ type returnedShare struct {
 	node.SealedShare
 }
 
-// encryptShares encrypts the shares for the enclave of a verified request.
-func (f *returnFlags) encryptShares(s *cli.Streams, r *node.RecoveryRequest) ([]returnedShare, error) {
+// encryptShares encrypts the shares for the enclave of a request.
+func (f *returnFlags) encryptShares(s *cli.Streams, approved approvedRequest) ([]returnedShare, error) {
+	r := approved.request
 	info, err := r.ShareInfo()
 	if err != nil {
 		return nil, err
@@ -225,7 +247,7 @@ func (f *returnFlags) encryptShares(s *cli.Streams, r *node.RecoveryRequest) ([]
 
 // writeSealedShares encrypts the operator's shares for the enclave, and writes them to a file together with those of
 // --with. It records the result in view.
-func (f *returnFlags) writeSealedShares(s *cli.Streams, r *node.RecoveryRequest, view *requestView) error {
+func (f *returnFlags) writeSealedShares(s *cli.Streams, r approvedRequest, view *requestView) error {
 	var list []node.SealedShare
 	for _, name := range f.with {
 		var more []node.SealedShare
@@ -270,6 +292,7 @@ func (v *requestView) write(w io.Writer) {
 	if v.Confirmed != "" {
 		table.Add("confirmed by", "%s", v.Confirmed)
 	}
+	table.Add("machine id", "%s", v.Machine)
 	which := "this node policy, which you have named:"
 	if v.Genesis {
 		which = "the node policy of the GENESIS; if it has changed since, specify the current one with --constraint:"

@@ -30,7 +30,9 @@ func (v *statementView) describeReturns(operators *api.Operators) (lines []strin
 		lines = append(lines, fmt.Sprintf("the revoked node build %q returns", build))
 	}
 	for _, known := range v.rollback.lost {
-		if known.Kind != api.AdminTicket && known.Kind != api.AdminStop { // these end with their epoch anyway
+		endsWithEpoch := known.Kind == api.AdminTicket || known.Kind == api.AdminStop
+		isReplaced := known.Kind == api.AdminMachines && v.machineLists() != nil
+		if !endsWithEpoch && !isReplaced {
 			lines = append(lines, known.describe("this history lacks", operators)...)
 		}
 	}

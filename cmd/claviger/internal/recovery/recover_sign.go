@@ -87,7 +87,7 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedRep
 		}
 	}
 	for _, name := range f.keys {
-		key, err := f.readKeyAndRecordEpoch(s, verified, name, operators, raw, view.Statement)
+		key, err := f.readKeyAndRecordEpoch(s, verified, name, operators, raw, view)
 		if err != nil {
 			return err
 		}
@@ -115,7 +115,7 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedRep
 // records the statement in the key's journal and in KEY.epochs, the file that lists the epochs which the key has signed. The
 // record therefore exists before any signature does.
 func (f *recoverApproveFlags) readKeyAndRecordEpoch(
-	s *cli.Streams, verified *verifiedReport, keyFile string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
+	s *cli.Streams, verified *verifiedReport, keyFile string, operators *api.Operators, raw []byte, view *statementView,
 ) (ed25519.PrivateKey, error) {
 	if keyFile == "-" {
 		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
@@ -124,14 +124,15 @@ func (f *recoverApproveFlags) readKeyAndRecordEpoch(
 	if err != nil {
 		return nil, err
 	}
-	memory, entry, err := f.checkMemory(s, verified, keyFile, raw, st)
+	memory, entry, err := f.checkMemory(s, verified, keyFile, raw, view.Statement)
 	if err != nil {
 		return nil, err
 	}
 	if err := memory.recordSignature(keyFile, entry); err != nil {
 		return nil, err
 	}
-	journal.RecordOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, journal.Entry{Cluster: verified.id, Recovery: raw})
+	signed := journal.Entry{Cluster: verified.id, Recovery: raw, Machines: view.machineLists()}
+	journal.RecordOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, signed)
 	return key, nil
 }
 

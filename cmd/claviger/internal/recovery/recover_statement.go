@@ -178,7 +178,10 @@ func (f *recoverApproveFlags) admitBuild(verified *verifiedReport, view *stateme
 // addTerms adds the terms on which the other nodes rejoin, if the flags specify any, and binds the statement to them.
 func (f *recoverApproveFlags) addTerms(verified *verifiedReport, view *statementView) (err error) {
 	source := verified.report.Archive(view.Statement.Source.ServerID)
-	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, verified.operatorsOf(source))
+	if err := checkHistoryListed(f.listed, source); err != nil {
+		return err
+	}
+	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, verified.operatorsOf(source), f.listed.Lists())
 	if err != nil || view.Terms == nil {
 		return err
 	}
@@ -188,6 +191,14 @@ func (f *recoverApproveFlags) addTerms(verified *verifiedReport, view *statement
 	}
 	view.Statement.BindTerms(view.rawTerms)
 	return nil
+}
+
+// machineLists returns the lists of the new epoch, or nil if the operators give none.
+func (v *statementView) machineLists() *api.MachineLists {
+	if v.Terms == nil {
+		return nil
+	}
+	return v.Terms.Lists
 }
 
 // checkAccepted requires a flag for each loss that the report shows. It refuses --accept-lost-servers if no server is lost.

@@ -7,7 +7,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -27,17 +29,24 @@ func (f *termsFlags) register(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&f.machines, "machine", nil, "assign a slot to a machine, as `slot=platform`; the node logs its platform id; may be repeated")
 }
 
-// buildTerms returns the terms for a recovery statement, or nil if the flags specify none.
-func (f *termsFlags) buildTerms(st *api.RecoveryStatement, source *node.ArchiveReport, operators *api.Operators) (*api.RecoveryTerms, error) {
+// buildTerms returns the terms for a recovery statement, or nil if neither the flags nor the lists need any.
+func (f *termsFlags) buildTerms(
+	st *api.RecoveryStatement, source *node.ArchiveReport, operators *api.Operators, lists *api.MachineLists,
+) (*api.RecoveryTerms, error) {
 	moves, err := f.parseMoves(source, operators)
 	if err != nil {
 		return nil, err
 	}
-	machines, err := parseMachines(f.machines)
+	assigned, err := parseMachines(f.machines)
 	if err != nil {
 		return nil, err
 	}
-	if moves.Key.IsZero() && len(machines) == 0 {
+	for _, m := range assigned {
+		if lists != nil && !lists.Nodes.Accepts(m.PlatformID) && !source.AWS {
+			return nil, cli.Usagef("--machine %s: %w", m.Slot, nodepolicy.UnlistedError(m.PlatformID))
+		}
+	}
+	if moves.Key.IsZero() && len(assigned) == 0 && lists == nil {
 		return nil, nil
 	}
 	return &api.RecoveryTerms{
@@ -46,7 +55,8 @@ func (f *termsFlags) buildTerms(st *api.RecoveryStatement, source *node.ArchiveR
 		Epoch:     st.Epoch,
 		Enclave:   st.Enclave,
 		Moves:     moves,
-		Machines:  machines,
+		Machines:  assigned,
+		Lists:     lists,
 	}, nil
 }
 
@@ -101,5 +111,8 @@ func writeTerms(table cli.Rows, t *api.RecoveryTerms) {
 	}
 	for _, m := range t.Machines {
 		table.Add("MACHINE", "slot %s belongs to platform %s", m.Slot, m.PlatformID)
+	}
+	if t.Lists != nil {
+		table.List("machines", machines.DescribeInFull(t.Lists))
 	}
 }

@@ -185,15 +185,15 @@ func TestTermsOfARecovery(t *testing.T) {
 		"use the slot":                                     {noMoves: true, machines: []string{"b"}},
 		"each platform once":                               {noMoves: true, machines: []string{"b=" + key.String(), "c=" + key.String()}},
 	} {
-		if _, err := f.buildTerms(st, source, operators); err == nil || !strings.Contains(err.Error(), words) {
+		if _, err := f.buildTerms(st, source, operators, nil); err == nil || !strings.Contains(err.Error(), words) {
 			t.Errorf("%+v: %v, want %q", f, err, words)
 		}
 	}
-	if terms, err := (&termsFlags{noMoves: true}).buildTerms(st, source, operators); terms != nil || err != nil {
+	if terms, err := (&termsFlags{noMoves: true}).buildTerms(st, source, operators, nil); terms != nil || err != nil {
 		t.Errorf("--no-moves: terms = %+v, %v; want none", terms, err)
 	}
 	f := termsFlags{movesBy: key.String(), movesAllow: 2, machines: []string{"c=" + key.String(), "b=" + platform.String()}}
-	terms, err := f.buildTerms(st, source, operators)
+	terms, err := f.buildTerms(st, source, operators, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,8 +60,9 @@ next ones show what may return, ask whether the old nodes are destroyed, and sig
 'claviger cluster apply' does, and takes a snapshot. A run that needs another operator stops with exit code 0. With --json,
 "state" is then "shares" or "approvals" instead of "restored".
 
-The cluster id and the node policy come from DIR, and your journal must agree with them. SNAPSHOT must be one that DIR has
-recorded, or match --sha256. If DIR is lost too, name a new folder, and give --cluster-id from your own records.
+The cluster id, the node policy and the lists of machines come from DIR, and your journal must agree with them. Add new machines
+to the list first. Before a share leaves, the command shows the machine's id, and asks you at a terminal. SNAPSHOT must be one that
+DIR has recorded, or match --sha256. If DIR is lost too, name a new folder, and give --cluster-id from your own records.
 
 With --rehearse, a spare machine proves that SNAPSHOT and the shares work. Nothing is signed, and the cluster is not affected.`
 
@@ -102,7 +103,7 @@ func (r *restorer) registerFlags(cmd *cobra.Command) {
 	flags.StringArrayVar(&r.operatorKeys, "key", nil, "`file` with your operator key; may be repeated")
 	flags.StringArrayVar(&r.shareKeys, "share-key", nil, "`file` with the age key that decrypts your recovery share; may be repeated")
 	flags.StringArrayVar(&r.shares, "share", nil, "`file` with your share, if neither DIR nor SNAPSHOT has it, or - for the output of 'age --decrypt'")
-	flags.BoolVar(&r.Confirmed, "yes", false, "declare without a question that the old nodes are destroyed, sign, and apply the plan")
+	flags.BoolVar(&r.Confirmed, "yes", false, "ask nothing: return the shares, declare the old nodes destroyed, sign, and apply the plan")
 	flags.StringVar(&r.sha256, "sha256", "", "`hash` that 'claviger cluster snapshot' has printed, if DIR has not recorded the snapshot")
 	flags.StringVar(&r.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed only if DIR is lost")
 	flags.BoolVar(&r.rehearse, "rehearse", false, "test the snapshot and the shares on the spare machine of --on")
@@ -297,6 +298,7 @@ func (r *restorer) evidenceFlags() recoverFlags {
 		clusterID:   r.file.ClusterID.String(),
 		constraints: r.Constraints,
 		bundle:      r.bundle,
+		ownFolder:   r.Dir,
 		trust:       collateral.TrustOfWorld(r.Sim),
 	}
 	if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterfolder.PolicyFile) {

@@ -37,8 +37,15 @@ func (r *restorer) returnShares(ctx context.Context) error {
 			return err
 		}
 	}
+	if len(f.shares) == 0 {
+		return r.gatherShares(request.Enclave)
+	}
 
-	own, err := f.encryptShares(r.Streams, request)
+	approved, err := approveMachine(ctx, r.Streams, request, view, r.Confirmed)
+	if err != nil {
+		return err
+	}
+	own, err := f.encryptShares(r.Streams, approved)
 	if err != nil {
 		return err
 	}

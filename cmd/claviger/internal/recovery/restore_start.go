@@ -253,6 +253,9 @@ func (r *restoreRecord) readFrom(documents manageapi.Folder) error {
 
 // beginRestore is like startRecovery, but also generates a new join key and writes the restoreRecord.
 func (r *restorer) beginRestore(ctx context.Context) error {
+	if err := r.checkTargetMayRecover(ctx); err != nil {
+		return fmt.Errorf("node %s: %w", r.target.Config.Slot, err)
+	}
 	if err := r.SendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return fmt.Errorf("node %s: %w", r.target.Config.Slot, err)
 	}

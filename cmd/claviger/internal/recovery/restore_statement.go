@@ -136,6 +136,9 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	if _, err := r.confirmByJournals(r.Streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
+	if err := r.confirmMachines(r.Streams, st.verified.id, st.listed); err != nil {
+		return nil, fmt.Errorf("nothing was signed: %w", err)
+	}
 	st.proof, err = readProof(r.Streams, st.verified, filepath.Join(r.Dir, clusterfolder.PolicyFile), &r.ownerFlags, r.journals)
 	if err != nil {
 		return nil, err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -28,6 +29,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	table.Add("continues", "epoch %d after %s, from %s",
 		st.history.Epoch, cli.Count(st.history.LogSize, "transparency log record"), r.describeOrigin(st.history))
 	table.Add("new epoch", "%d, beginning on node %s", statement.Epoch, r.target.Config.Slot)
+	table.Add("machine id", "%s", st.verified.view.Machine)
 	for _, line := range describeFates(st.verified.report, statement) {
 		table.Add("old nodes", "%s", line)
 	}
@@ -44,7 +46,10 @@ func (r *restorer) showStatement(st *restoreStatement) {
 			table.Add("", "%q", line)
 		}
 	}
-	if st.view.Terms != nil {
+	if lists := st.view.machineLists(); lists != nil {
+		table.List("machines", machines.DescribeInFull(lists))
+	}
+	if st.view.Terms != nil && !st.view.Terms.Moves.Key.IsZero() {
 		table.Add("join key", "a new one, which can reschedule nodes %d times", st.view.Terms.Moves.Allow)
 	}
 	fmt.Fprintln(w)

@@ -143,7 +143,7 @@ func ReadShare(s *cli.Streams, name string, keyFiles []string) ([]byte, error) {
 
 func readIdentities(s *cli.Streams, keyFiles []string) (all []age.Identity, err error) {
 	for _, name := range keyFiles {
-		raw, err := s.ReadText(name, MaxShareFile)
+		raw, err := s.ReadKeyText(name, MaxShareFile)
 		if err != nil {
 			return nil, err
 		}

@@ -232,7 +232,11 @@ func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedSta
 		return fmt.Errorf("%w: this history does not allow AWS; recover on another kind of machine, without a constraint for AWS, "+
 			"and then run 'claviger cluster aws --allow'", ErrRefused)
 	}
-	if err := nodepolicy.Check(constraints, verified, r.Node.Now()); err != nil {
+	lists, err := accepted.machineLists()
+	if err != nil {
+		return err
+	}
+	if err := nodepolicy.Check(constraints, nodepolicy.Listed(lists.Nodes), verified, r.Node.Now()); err != nil {
 		return fmt.Errorf("%w: the node policy of the history, version %d: %w", ErrRefused, version, err)
 	}
 	accepted.evidence = evidence
@@ -249,6 +253,25 @@ func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedSta
 	}
 	accepted.incarnation, err = incarnationIn(members, r.Slot, platform, r.Level)
 	return err
+}
+
+// machineLists returns the lists of the new epoch. They must come from the operators, because the host can choose a history from
+// before the removal of a machine.
+func (a *acceptedStatement) machineLists() (*api.MachineLists, error) {
+	if entry := a.termsEntry(); entry != nil {
+		terms, err := api.ParseRecoveryTerms(entry.Terms)
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrRefused, err)
+		}
+		if terms.Lists != nil {
+			return terms.Lists, nil
+		}
+	}
+	if a.sourceView.Machines.Counts() != (api.MachineCounts{}) {
+		return nil, fmt.Errorf("%w: this history lists machines, and the statement does not. Sign with release 0.14.0 or later, "+
+			"and with the machines section of your cluster.yaml", ErrRefused)
+	}
+	return &api.MachineLists{}, nil
 }
 
 // checkTermsKeepPlatform refuses terms that assign this boot's machine to another slot. A swap would then give that slot

@@ -55,7 +55,7 @@ func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 	f := &Findings{Roots: len(r.roots) > 0, Histories: r.histories}
 	for _, h := range usableHistories(r.histories) {
 		view := h.Outcome.Machine.View()
-		policyErr := nodepolicy.Check(view.NodePolicyText, verified, r.Node.Now())
+		policyErr := nodepolicy.Check(view.NodePolicyText, nodepolicy.CodeOnly(), verified, r.Node.Now())
 		if errors.Is(policyErr, nodepolicy.ErrCode) { // the operators must also sign a node policy that allows this build
 			h.NodePolicySequence = view.Sequence + 1
 		}

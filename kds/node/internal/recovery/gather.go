@@ -86,7 +86,7 @@ func (r *recovery) distrustExpelledSurvivors() {
 		if !s.hasUsableHistory() {
 			continue
 		}
-		if err := nodepolicy.Check(p.Constraints, s.verified, r.Node.Now()); errors.Is(err, nodepolicy.ErrCode) {
+		if err := nodepolicy.Check(p.Constraints, nodepolicy.CodeOnly(), s.verified, r.Node.Now()); errors.Is(err, nodepolicy.ErrCode) {
 			s.History.markUnusable(fmt.Errorf(
 				"the operators have revoked its code in version %d of the node policy, of epoch %d, which another history shows; "+
 					"if a recovery has left that epoch behind, start again and do not name its archives: %w",

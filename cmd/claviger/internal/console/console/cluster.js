@@ -17,6 +17,7 @@ import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, 
  * @property {number} survives_loss_of
  * @property {boolean} [leave_on_stop]
  * @property {boolean} [close_after_loss]
+ * @property {{nodes?: number, workloads?: number}} [machines]
  * @property {number} [unconfirmed_policies]
  * @property {number} [closed_policies]
  * @property {string} [lone_voter] The slot of the only voter, if there are several slots.
@@ -182,6 +183,16 @@ function adviseClosing(cluster) {
 		el('code', '', 'claviger cluster close-after-loss --on'), '.');
 }
 
+/** @param {Cluster} cluster */
+function adviseMachines(cluster) {
+	if (cluster.machines?.nodes) return '';
+	return el('p', 'care', 'Any machine that satisfies the node policy may hold the root secrets. On your own servers, list the machines: see ',
+		el('code', '', 'claviger cluster machines --help'), '.');
+}
+
+/** @param {number | undefined} count */
+const describeListed = (count) => (count ? `${count} listed` : 'any');
+
 /** @param {...(Node | string)} children */
 const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
@@ -200,12 +211,15 @@ export async function showCluster() {
 		Voters: String(cluster.members.filter((member) => member.voter).length),
 		'Leave on stop': cluster.leave_on_stop ? 'on' : 'off',
 		'Close after loss': cluster.close_after_loss ? 'on' : 'off',
+		'Machines for nodes': describeListed(cluster.machines?.nodes),
+		'Machines for workloads': describeListed(cluster.machines?.workloads),
 		Log: formatCount(cluster.log_size, 'entry', 'entries'),
 		Id: el('code', '', cluster.cluster_id),
 	});
 	updateTile(clusterState(cluster, health), el('p', 'quiet', summary), describeRepairs(cluster));
 	updateSection('cluster',
-		el('div', 'card', clusterState(cluster, health), el('p', '', summary), describeRepairs(cluster), adviseClosing(cluster), figures),
+		el('div', 'card', clusterState(cluster, health), el('p', '', summary), describeRepairs(cluster),
+			adviseClosing(cluster), adviseMachines(cluster), figures),
 		el('h2', '', 'Nodes'),
 		nodeTable(cluster.members, health, now),
 		el('h2', '', 'Operators'),

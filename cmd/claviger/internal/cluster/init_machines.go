@@ -1,0 +1,103 @@
+package cluster
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// listNodeMachines lists the nodes' machines, unless such a list would soon lock the nodes out.
+func (f *initFlags) listNodeMachines(plan *bootstrapPlan) error {
+	isDemanded := f.listMachines != nil && *f.listMachines
+	plan.unlistedBecause = plan.whyNoListIsPossible()
+	switch {
+	case plan.unlistedBecause != "" && isDemanded:
+		return cli.Usagef("--list-machines: %s", plan.unlistedBecause)
+	case plan.unlistedBecause != "" || isDemanded:
+	case f.listMachines != nil:
+		plan.unlistedBecause = "you have given --list-machines=false"
+	case plan.World != "":
+		plan.unlistedBecause = "simulated machines are listed only with --list-machines"
+	case len(f.image.Firmware) > 0 || slices.ContainsFunc(plan.NodePolicy, azureToken.MatchString):
+		plan.unlistedBecause = "on Google Cloud and Azure, a restart can change the machine"
+	}
+	if plan.unlistedBecause == "" {
+		plan.Machines.Nodes = plan.machinesSection().Nodes.IDs
+	}
+	return nil
+}
+
+// whyNoListIsPossible returns "" if the machines can be listed, now or by 'cluster apply'.
+func (plan *bootstrapPlan) whyNoListIsPossible() string {
+	switch {
+	case state.NamesAWS(plan.NodePolicy):
+		return "lists do not apply on AWS, where AWS itself signs the evidence"
+	case !plan.knowsAllMachines() && plan.image.IsZero():
+		return "the machines of some nodes are unknown; give --from-nodes, or one file of --here for each node"
+	case slices.ContainsFunc(plan.reported, func(m machine) bool { return m.isOld }):
+		return "a node runs release 0.13.0 or earlier, which has no lists of machines"
+	}
+	return ""
+}
+
+func (plan *bootstrapPlan) knowsAllMachines() bool {
+	return plan.overNetwork || len(plan.reportedList().IDs) >= len(plan.Nodes)
+}
+
+// machinesSection returns the section for cluster.yaml that lists the nodes' machines.
+func (plan *bootstrapPlan) machinesSection() machines.Section {
+	if !plan.knowsAllMachines() {
+		return machines.Section{Nodes: &machines.List{FirstUse: true}, Workloads: &machines.List{}}
+	}
+	return machines.Section{Nodes: plan.reportedList(), Workloads: &machines.List{}}
+}
+
+func (plan *bootstrapPlan) describeMachines() []string {
+	lines := machines.DescribeInFull(&plan.Machines)
+	switch {
+	case plan.unlistedBecause != "":
+		return append(lines, "nothing is listed: "+plan.unlistedBecause)
+	case !plan.knowsAllMachines():
+		return []string{"'claviger cluster apply' lists the machines that it finds at the bootstrap. Only those may hold the root secrets"}
+	}
+	return append(lines, machines.FirstUseAdvice...)
+}
+
+// azureToken matches a register of the virtual TPM, which only constraints for Azure have.
+var azureToken = regexp.MustCompile(`(^| )PCR\d+:`)
+
+// reportedList returns the machines that have reported an id. Each has its origin as a comment.
+func (plan *bootstrapPlan) reportedList() *machines.List {
+	list := &machines.List{Comments: map[api.ID]string{}}
+	for _, m := range plan.reported {
+		if api.CheckMachineID(m.MachineID) == nil {
+			list.IDs = append(list.IDs, m.MachineID)
+			list.Comments[m.MachineID] = cli.OneLine(m.origin)
+		}
+	}
+	list.IDs = api.NewMachineList(list.IDs...)
+	return list
+}
+
+// commentedMachines returns the machines section as a comment, if the machines are known but not listed.
+func (plan *bootstrapPlan) commentedMachines() string {
+	if plan.unlistedBecause == "" || plan.whyNoListIsPossible() != "" || !plan.knowsAllMachines() {
+		return ""
+	}
+	var section strings.Builder
+	encoder := yaml.NewEncoder(&section)
+	encoder.SetIndent(2)
+	_ = encoder.Encode(map[string]machines.Section{"machines": plan.machinesSection()}) // cannot fail for our own types
+	text := "# Any machine may hold the root secrets. To allow only these, remove the first # of each line below.\n"
+	for line := range strings.Lines(section.String()) {
+		text += "#" + line
+	}
+	return text
+}

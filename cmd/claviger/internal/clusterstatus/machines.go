@@ -1,0 +1,71 @@
+package clusterstatus
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// MachineLists returns the cluster's lists of machines. v.Now must be current, because a cluster without lists is not asked.
+func MachineLists(ctx context.Context, v *connect.View) (*api.MachineLists, error) {
+	if v.Now.Machines == (api.MachineCounts{}) {
+		return &api.MachineLists{}, nil
+	}
+	reply, err := v.Client.Machines(ctx)
+	return &reply.Lists, err
+}
+
+// SeenMachines returns when each machine has last run a workload, as far as the members remember. It also returns the slots of
+// the members that have not answered.
+func SeenMachines(ctx context.Context, v *connect.View) (last map[api.ID]time.Time, silent []string) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	replies := make([]api.MachinesReply, len(v.Now.Members))
+	errs := make([]error, len(v.Now.Members))
+	var asked sync.WaitGroup
+	for i, m := range v.Now.Members {
+		asked.Go(func() { replies[i], errs[i] = askForMachines(ctx, v, m.APIAddr) })
+	}
+	asked.Wait()
+
+	last = map[api.ID]time.Time{}
+	for i, reply := range replies {
+		if errs[i] != nil {
+			silent = append(silent, v.Now.Members[i].Slot)
+		}
+		for _, seen := range reply.Seen {
+			if seen.Last.After(last[seen.ID]) {
+				last[seen.ID] = seen.Last
+			}
+		}
+	}
+	return last, silent
+}
+
+func askForMachines(ctx context.Context, v *connect.View, address string) (api.MachinesReply, error) {
+	c, err := v.Ask(v.Client.NodePolicy(), address)
+	if err != nil {
+		return api.MachinesReply{}, err
+	}
+	defer c.Close()
+	ctx, cancel := connect.WhileOpen(ctx, address)
+	defer cancel()
+	return c.Machines(ctx)
+}
+
+// writeMachines prints which machines the cluster accepts.
+func writeMachines(table cli.Rows, c *api.Cluster) {
+	lines := machines.Describe(c.Machines)
+	if c.Machines.Nodes == 0 {
+		lines[0] += ". On your own servers, list them: see 'claviger cluster machines --help'"
+	}
+	if c.AWS && c.Machines != (api.MachineCounts{}) {
+		lines = append(lines, "the lists do not apply to evidence from AWS, which this cluster accepts")
+	}
+	table.List("machines", lines)
+}

@@ -1,0 +1,98 @@
+package machines
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// FirstUseAdvice follows a list that a command has taken from the machines themselves.
+var FirstUseAdvice = []string{
+	"These ids are trusted on first use. Compare each with 'claviger here' on the machine's own console, or with your inventory.",
+	"Add a spare under machines.nodes in cluster.yaml, for a rehearsal and for a quick replacement.",
+}
+
+// Describe returns one line for each list, which says how long it is.
+func Describe(counts api.MachineCounts) []string {
+	nodes := "ANY machine that satisfies the node policy may hold the root secrets"
+	if counts.Nodes > 0 {
+		nodes = fmt.Sprintf("only %s may hold the root secrets", cli.Count(counts.Nodes, "listed machine"))
+	}
+	workloads := "workloads may run on any machine"
+	if counts.Workloads > 0 {
+		workloads = fmt.Sprintf("workloads may run only on %s", cli.Count(counts.Workloads, "listed machine"))
+	}
+	return []string{nodes, workloads}
+}
+
+// DescribeInFull is like Describe, but each line is followed by the ids.
+func DescribeInFull(lists *api.MachineLists) (lines []string) {
+	summary := Describe(lists.Counts())
+	for i, list := range []api.MachineList{lists.Nodes, lists.Workloads} {
+		lines = append(lines, summary[i])
+		for _, id := range list {
+			lines = append(lines, "  "+id.String())
+		}
+	}
+	return lines
+}
+
+// DescribeChange says what the next lists accept, and how they differ from the present ones.
+func DescribeChange(present, next *api.MachineLists) []string {
+	summary := Describe(next.Counts())
+	return slices.Concat(
+		summary[:1], describeDifference(present.Nodes, next.Nodes),
+		summary[1:], describeDifference(present.Workloads, next.Workloads),
+	)
+}
+
+func describeDifference(present, next api.MachineList) (lines []string) {
+	if len(next) == 0 && len(present) > 0 {
+		return []string{"  this LIFTS the list, so forged evidence from any machine is accepted again"}
+	}
+	for _, id := range next {
+		if !slices.Contains(present, id) {
+			lines = append(lines, "  add    "+id.String())
+		}
+	}
+	for _, id := range present {
+		if !slices.Contains(next, id) {
+			lines = append(lines, "  remove "+id.String())
+		}
+	}
+	return lines
+}
+
+// History holds the lists that one operator has signed, oldest first.
+type History []api.MachineLists
+
+// Returns describes what the next lists would bring back, although the operator has last signed lists without it.
+func (h History) Returns(next *api.MachineLists) []string {
+	nodesOf := func(lists *api.MachineLists) api.MachineList { return lists.Nodes }
+	workloadsOf := func(lists *api.MachineLists) api.MachineList { return lists.Workloads }
+	return append(h.returnsTo("nodes", nodesOf, next), h.returnsTo("workloads", workloadsOf, next)...)
+}
+
+func (h History) returnsTo(key string, listOf func(*api.MachineLists) api.MachineList, next *api.MachineLists) (returns []string) {
+	if len(h) == 0 {
+		return nil
+	}
+	last := listOf(&h[len(h)-1])
+	if len(last) > 0 && len(listOf(next)) == 0 {
+		return []string{fmt.Sprintf("any machine is accepted for %s, although you have last signed a list", key)}
+	}
+	wasListed := map[api.ID]bool{}
+	for i := range h {
+		for _, id := range listOf(&h[i]) {
+			wasListed[id] = true
+		}
+	}
+	for _, id := range listOf(next) {
+		if wasListed[id] && !last.Accepts(id) {
+			returns = append(returns, fmt.Sprintf("the machine %s is listed for %s, although you have REMOVED it", id, key))
+		}
+	}
+	return returns
+}

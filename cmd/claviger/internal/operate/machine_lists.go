@@ -1,0 +1,139 @@
+package operate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/machines"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// checkListed refuses a node or a function host whose machine the lists of cluster.yaml lack.
+func (a *applier) checkListed(m *machine) error {
+	list := a.spec.Listed.Nodes
+	if m.Functions {
+		list = a.spec.Listed.Workloads
+	}
+	err := m.Satisfies(nil, nodepolicy.Listed(list.Machines())) // the machine is checked before the code
+	switch {
+	case !errors.Is(err, nodepolicy.ErrUnlisted):
+		return nil
+	case m.Functions:
+		return fmt.Errorf("its machine %s is not under machines.workloads in %s, so it gets no keys", m.MachineID, clusterspec.File)
+	}
+	return err
+}
+
+// excludeUnlisted records a problem for each unlisted machine, so that the plan neither sends it files nor takes its measurements.
+// It fails if cluster.yaml lacks a list that the cluster has, or the machine of a running node.
+func (p *plan) excludeUnlisted() error {
+	if err := p.spec.Listed.CheckMentions(p.view.Machines); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	if p.spec.Listed.Nodes.AwaitsFirstUse() {
+		p.Streams.Notice("warning: the cluster was bootstrapped without a list, so any machine may hold the root secrets. " +
+			"Under machines.nodes in cluster.yaml, write the ids that 'claviger cluster machines' shows, or any")
+	}
+	for _, m := range p.machines {
+		if m.problem != nil {
+			continue
+		}
+		unlisted := p.checkListed(m)
+		isMember := !m.Functions && m.isServing() && m.checkMember(p.view) == nil
+		if unlisted != nil && isMember {
+			return cli.Usagef("%s is running, and could not restart, because %w", m, unlisted)
+		}
+		m.problem = unlisted
+	}
+	return nil
+}
+
+// planMachineLists plans the statement that gives the cluster the lists of cluster.yaml.
+func (p *plan) planMachineLists(ctx context.Context) error {
+	next := p.spec.Listed.Lists()
+	if next == nil || p.view.Level < state.LevelMachines { // the plan may update the nodes; otherwise checkListsInForce reports it
+		return nil
+	}
+	return p.connectFlags().WithAnyMember(ctx, func(ctx context.Context, v *connect.View) error {
+		v.Now = v.FromLeader(ctx)
+		present, err := clusterstatus.MachineLists(ctx, v)
+		if err != nil || present.Equal(next) {
+			return err
+		}
+		change := cluster.MachinesChange{Present: present, Next: next, Leaving: p.leavingSlots(), Keys: p.operatorKeys}
+		says, err := change.Review(ctx, p.Streams, v)
+		if err != nil {
+			return err
+		}
+		args := []string{"machines", "--nodes", commaList(next.Nodes), "--workloads", commaList(next.Workloads)}
+		for _, slot := range change.Leaving {
+			args = append(args, "--leaving", slot)
+		}
+		p.addStep(func(ctx context.Context) error { return p.signStatement(ctx, args...) }, "sign new lists of machines\n%s", strings.Join(says, "\n"))
+		return nil
+	})
+}
+
+func commaList(list api.MachineList) string { return strings.Join(machines.Words(list), ",") }
+
+// leavingSlots returns the members on unlisted machines that cluster.yaml removes, or replaces with a listed machine.
+func (p *plan) leavingSlots() (slots []string) {
+	isReplaced := map[string]bool{}
+	for _, m := range p.nodes {
+		isReplaced[m.Name] = m.problem == nil // the machine at its address is listed
+	}
+	for _, member := range p.view.Members {
+		isLeaving := isReplaced[member.Slot] || p.spec.Nodes[member.Slot] == ""
+		if isLeaving && !p.spec.Listed.Nodes.Machines().Accepts(member.PlatformID) {
+			slots = append(slots, member.Slot)
+		}
+	}
+	return slots
+}
+
+// checkListsInForce fails if the nodes are too old to enforce the lists of cluster.yaml.
+func (p *plan) checkListsInForce() error {
+	lists := p.spec.Listed.Lists()
+	if lists == nil || lists.Counts() == p.view.Machines || p.view.Level >= state.LevelMachines {
+		return nil
+	}
+	return fmt.Errorf("%s lists machines, but only this command enforces that: the cluster needs feature level %d, and is at %d. "+
+		"Update all nodes to release 0.14.0 or later", clusterspec.File, state.LevelMachines, p.view.Level)
+}
+
+// listOnFirstUse writes the nodes' machines into cluster.yaml before the bootstrap, if that file asks for it.
+func (a *applier) listOnFirstUse(nodes []*machine) error {
+	if !a.spec.Listed.Nodes.AwaitsFirstUse() || nodes[0].Status.Revision < api.RevisionMachines {
+		return nil
+	}
+	list := &machines.List{Comments: map[api.ID]string{}}
+	for _, m := range nodes {
+		a.printProgress("%s runs on the machine %s", m, m.MachineID)
+		list.IDs = api.NewMachineList(append(list.IDs, m.MachineID)...)
+		list.Comments[m.MachineID] = m.String()
+	}
+	a.printProgress("%s", strings.Join(machines.FirstUseAdvice, "\n"))
+	if a.dryRun {
+		return nil
+	}
+	a.spec.Listed.Nodes = list
+	return clusterspec.SetListedNodes(a.Dir, list)
+}
+
+// checkFirstNode refuses to bootstrap on a node that cannot enforce the lists of cluster.yaml.
+func (a *applier) checkFirstNode(m *machine) error {
+	lists := a.spec.Listed.Lists()
+	if lists == nil || lists.Counts() == (api.MachineCounts{}) || m.Status.Revision >= api.RevisionMachines {
+		return nil
+	}
+	return fmt.Errorf("%s runs release 0.13.0 or earlier, which has no lists of machines. Boot it with a current image", m)
+}

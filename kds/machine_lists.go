@@ -1,0 +1,123 @@
+package kds
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/policy"
+)
+
+// checkMachine returns a *policy.Denied if the operators list machines for workloads, and not this one. The denial says nothing
+// about the code and suggests no command, because somebody who forges evidence causes exactly this refusal.
+//
+// Call it after the evidence has been assessed. The assessment then has a version of the collateral that is no newer than the
+// list, so the state machine refuses the decision if the list has changed since.
+func (s *Service) checkMachine(a *evidence.Assessment) error {
+	id, isHardware := a.Machine()
+	if !isHardware || s.machine.MachineLists().Workloads.Accepts(id) {
+		return nil
+	}
+	return &policy.Denied{Failures: []policy.Failure{{
+		Clause: api.ClauseMachines,
+		Want:   "a machine that the operators have listed for workloads",
+		Got:    fmt.Sprintf("the machine %s", id),
+		Hint:   "this machine is not listed; the cluster's operators should compare its id with their inventory",
+	}}}
+}
+
+// authorizeSender refuses evidence that comes from an unlisted machine, or does not satisfy the condition.
+func (s *Service) authorizeSender(ctx context.Context, c *condition, a *evidence.Assessment) error {
+	if err := s.checkMachine(a); err != nil {
+		return c.withSender(err, a, nil)
+	}
+	if err := c.checkSender(ctx, a); err != nil {
+		return err
+	}
+	s.seenMachines.note(a)
+	return nil
+}
+
+// replicateCollateral commits the collateral of an authorized sender, unless the cluster has it already. The assessment then gets
+// a version from after the decision. So this node catches up, and checks the machine again.
+func (s *Service) replicateCollateral(ctx context.Context, c *condition, a *evidence.Assessment, epoch uint64) error {
+	_, decidedWith := a.Collateral()
+	if err := a.Replicate(ctx, s.store.Submit, epoch); err != nil {
+		return err
+	}
+	if _, version := a.Collateral(); version == decidedWith {
+		return nil
+	}
+	if err := s.store.Read(ctx); err != nil {
+		return err
+	}
+	return c.withSender(s.checkMachine(a), a, nil)
+}
+
+// Machines returns the operators' lists of machines, and the machines on which this node has recently authorized a workload.
+// It needs no authentication, because an id neither reveals a machine's serial number nor helps to forge its evidence.
+func (s *Service) Machines(ctx context.Context) (api.MachinesReply, error) {
+	reply, err := s.describeMachines(ctx)
+	return reply, s.finishRequest("machines", err)
+}
+
+func (s *Service) describeMachines(ctx context.Context) (api.MachinesReply, error) {
+	if err := s.store.Read(ctx); err != nil {
+		return api.MachinesReply{}, err
+	}
+	view, _, err := s.checkedView()
+	if err != nil {
+		return api.MachinesReply{}, err
+	}
+	return api.MachinesReply{Lists: view.Machines, Seen: s.seenMachines.list(s.judge.Now())}, nil
+}
+
+// seenMachinesLifetime is how long a node remembers a machine after its last authorized request.
+const seenMachinesLifetime = 30 * 24 * time.Hour
+
+// seenMachines lets the operators see who would lose access, before they sign a list. It is only in memory.
+type seenMachines struct {
+	mu   sync.Mutex
+	last map[api.ID]time.Time
+}
+
+func (t *seenMachines) note(a *evidence.Assessment) {
+	id, isHardware := a.Machine()
+	if !isHardware {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.last == nil {
+		t.last = map[api.ID]time.Time{}
+	}
+	if _, known := t.last[id]; !known && len(t.last) >= api.MaxSeenMachines {
+		t.forgetOlderHalf()
+	}
+	t.last[id] = a.Now()
+}
+
+func (t *seenMachines) forgetOlderHalf() {
+	byAge := slices.SortedFunc(maps.Keys(t.last), func(a, b api.ID) int { return t.last[a].Compare(t.last[b]) })
+	for _, id := range byAge[:len(byAge)/2] {
+		delete(t.last, id)
+	}
+}
+
+func (t *seenMachines) list(now time.Time) (seen []api.SeenMachine) {
+	t.mu.Lock()
+	for id, last := range t.last {
+		if now.Sub(last) <= seenMachinesLifetime {
+			seen = append(seen, api.SeenMachine{ID: id, Last: wholeSeconds(last)})
+		}
+	}
+	t.mu.Unlock()
+	slices.SortFunc(seen, func(a, b api.SeenMachine) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	return seen
+}
