@@ -472,6 +472,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/collateral"),
 
 	"cmd/claviger/internal/clusterspec": groupRule(
+		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/firmware", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/manage",
 		"cmd/internal/manageapi", "cmd/internal/timeservers",
 	),
@@ -479,19 +480,24 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/clusterspec", "cmd/internal/clearshare", "cmd/internal/manageapi",
 	),
 	"cmd/claviger/internal/operate": groupRule(
+		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec",
 		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/snapshot", "cmd/internal/manageapi",
 		"cmd/claviger/internal/recovery", "cmd/internal/timeservers",
 	),
 	"cmd/claviger/internal/recovery": groupRule(
+		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/snapshot", "cmd/internal/clearshare",
 		"cmd/internal/kdsd", "cmd/internal/manageapi",
 	),
 
-	"cmd/claviger/internal/clusterstatus": groupRule("cmd/claviger/internal/collateral"),
+	"cmd/claviger/internal/clusterstatus": groupRule("cmd/claviger/internal/collateral", "cmd/claviger/internal/machines"),
+
+	"cmd/claviger/internal/machines": groupRule(),
 
 	"cmd/claviger/internal/cluster": groupRule(
+		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",

@@ -34,6 +34,8 @@ func (*fake) Bindings(context.Context, api.BindingsRequest) (api.BindingList, er
 	return api.BindingList{}, nil
 }
 
+func (*fake) Machines(context.Context) (api.MachinesReply, error) { return api.MachinesReply{}, nil }
+
 func (*fake) Team(context.Context, string) (api.TeamUse, error) { return api.TeamUse{}, nil }
 
 func TestRequestsForSecretsAndCertificates(t *testing.T) {
