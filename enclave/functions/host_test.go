@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -410,4 +411,31 @@ func TestConfigDenies(t *testing.T) {
 			t.Errorf("%s: %v, want ErrConfig", name, err)
 		}
 	}
+}
+
+func TestPausedHostRefusesAtOnce(t *testing.T) {
+	t.Parallel()
+	var isPaused atomic.Bool
+	w := newTestHost(t, func(c *Config) {
+		c.Paused = func() error {
+			if isPaused.Load() {
+				return errors.New("the policy is closed")
+			}
+			return nil
+		}
+	})
+	w.deploy("p", "v1", 1)
+	isPaused.Store(true)
+	_, callErr := w.client("p", "v1").Call(t.Context(), "wait", args()) // it would block if it started
+	_, deployErr := w.client("p", "v2").Deploy(t.Context(), w.owner, "p", []byte("v2"), 2)
+	for what, err := range map[string]error{"a call": callErr, "a deployment": deployErr} {
+		if !strings.Contains(fmt.Sprint(err), "the policy is closed") {
+			t.Errorf("%s: got %v, want a refusal with its cause", what, err)
+		}
+	}
+	if outcome := wire.OutcomeOf(callErr); outcome != wire.OutcomeNotHappened {
+		t.Errorf("the call has the outcome %s", outcome)
+	}
+	isPaused.Store(false)
+	w.deploy("p", "v2", 2)
 }

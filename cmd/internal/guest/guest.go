@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
@@ -172,9 +173,10 @@ func (sess *session) setConstraints(ctx context.Context, place *platform.Place, 
 	return nil
 }
 
-// explainTimeout adds a remedy to the error for a cluster that did not answer in time. It returns other errors unchanged.
+// explainTimeout adds a remedy to the error for a cluster that did not answer in time. It returns other errors unchanged, also
+// that of a closed policy, which has its own remedy.
 func explainTimeout(err error, endpoints []string) error {
-	if !errors.Is(err, context.DeadlineExceeded) {
+	if !errors.Is(err, context.DeadlineExceeded) || refusal.RepairOf(err) != refusal.NoRepair {
 		return err
 	}
 	advice := "check that its nodes are running, and that this machine can reach them"

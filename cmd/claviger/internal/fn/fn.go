@@ -19,7 +19,10 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/statefile"
 	"github.com/claviger/claviger/kds/api"
@@ -205,7 +208,17 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 
 	stopNotice := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
 	defer stopNotice()
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
+	ctx = exchange.WithFailureObserver(ctx, func(err error) {
+		if refusal.RepairOf(err) == refusal.Reopening { // that takes people, so waiting would not help
+			giveUp(err)
+		}
+	})
 	reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime))
+	if closed := context.Cause(ctx); err != nil && refusal.RepairOf(closed) == refusal.Reopening {
+		return reply, outcomeError{fmt.Errorf("nothing was sent to the function host: %w", closed), client.OutcomeNotHappened}
+	}
 	if err != nil {
 		return reply, fmt.Errorf("the cluster did not return the runtime's key: %w", connect.Unreached(err))
 	}

@@ -72,6 +72,9 @@ func (p *plan) checkReady(ctx context.Context) (all error) {
 	}
 	for _, m := range machines {
 		if err := m.checkServing(ctx); err != nil {
+			if m.Functions && p.view.ClosedPolicies > 0 {
+				err = fmt.Errorf("%w. A restore has closed policies, so its approvers may first have to run 'claviger repair'", err)
+			}
 			all = errors.Join(all, fmt.Errorf("%s is not ready: %w", m, err))
 		}
 	}
