@@ -370,7 +370,9 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 		c.Tickets = append(c.Tickets, api.PendingTicket{Slot: t.Slot, ServerID: t.ServerID, PlatformID: t.PlatformID})
 	}
 	for _, m := range view.Members {
-		c.Members = append(c.Members, describeMember(m, &peers))
+		member := describeMember(m, &peers)
+		member.Unlisted = !attest.TEE(m.TEE).OnAWS() && !view.Machines.Nodes.Accepts(m.PlatformID)
+		c.Members = append(c.Members, member)
 	}
 	return c, nil
 }

@@ -27,7 +27,7 @@ var clusterGroups = []struct{ title, commands string }{
 	{"Everyday work:", "status apply logs snapshot may-stop"},
 	{"Create a cluster:", "operator-key init node approve setup"},
 	{"Teams and limits:", "team rights quotas bindings clock-lead"},
-	{"Operators, nodes and the node policy:", "operators policy firmware aws join moves leave-on-stop remove prune"},
+	{"Operators, nodes and the node policy:", "operators policy firmware aws join machines moves leave-on-stop remove prune"},
 	{"Recovery:", "restore close-after-loss recover registers stop collect"},
 }
 

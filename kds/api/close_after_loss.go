@@ -22,4 +22,6 @@ type LossyRecovery struct {
 	// NextSequence is the number of the first statement of the operators that the restored state lacked. It is 0 for a recovery
 	// below feature level 20.
 	NextSequence uint64 `json:"next_sequence,omitempty" since:"20"`
+	// SourceEpoch is the epoch that the recovery has continued, and so the first that has lost entries. It is 0 if NextSequence is.
+	SourceEpoch uint64 `json:"source_epoch,omitempty" since:"20"`
 }

@@ -27,7 +27,8 @@ type Member struct {
 	HostData string         `json:"host_data,omitempty" since:"7"` // as in Build
 	PCRs     map[int]string `json:"pcrs,omitempty" since:"7"`      // as in Build
 
-	PlatformID ID `json:"platform_id,omitzero" since:"20"` // of its machine; see attest.Platform.ID
+	PlatformID ID   `json:"platform_id,omitzero" since:"20"` // of its machine; see attest.Platform.ID
+	Unlisted   bool `json:"unlisted,omitempty" since:"20"`   // that machine is not on the list for nodes, so the node cannot restart there
 }
 
 // Build returns the measurements of the member's code.

@@ -10,7 +10,7 @@ import (
 
 const (
 	maxUintSize    = 9                      // bytes of an encoded uint64
-	maxClosingSize = 16 + 20*MaxGenerations // bytes of an encoded closing
+	maxClosingSize = 16 + 30*MaxGenerations // bytes of an encoded closing
 )
 
 // ErrClosed refuses a statement that must wait until a policy has been reopened.
@@ -31,6 +31,7 @@ type closing struct {
 type sequenceAtLoss struct {
 	_           struct{} `cbor:",toarray"`
 	Epoch, Next uint64
+	Source      uint64 // the epoch that the recovery has continued
 }
 
 // isClosed reports whether a policy must release nothing, because its document may lack a revocation. A policy that was confirmed
@@ -58,12 +59,12 @@ func (m *Machine) ConfirmedEpoch(binding [32]byte, governed bool) uint64 {
 // Losses returns the recoveries that have lost entries, oldest first.
 func (m *Machine) Losses() (list []api.LossyRecovery) {
 	d := m.frozenData()
-	next := map[uint64]uint64{}
+	byEpoch := map[uint64]sequenceAtLoss{}
 	for _, s := range d.closing.Sequences {
-		next[s.Epoch] = s.Next
+		byEpoch[s.Epoch] = s
 	}
 	for _, l := range d.holds.losses {
-		list = append(list, api.LossyRecovery{Epoch: l.Epoch, NextSequence: next[l.Epoch]})
+		list = append(list, api.LossyRecovery{Epoch: l.Epoch, NextSequence: byEpoch[l.Epoch].Next, SourceEpoch: byEpoch[l.Epoch].Source})
 	}
 	return list
 }
@@ -117,7 +118,7 @@ func (d *data) restoreClosing(src *snapshotReader) error {
 	d.closing.Sequences = orNil(d.closing.Sequences)
 	var previous uint64
 	for _, s := range d.closing.Sequences {
-		if s.Epoch <= previous || s.Epoch > d.epoch || s.Next == 0 || s.Next > d.adminSequence+1 {
+		if s.Epoch <= previous || s.Epoch > d.epoch || s.Source >= s.Epoch || s.Next == 0 || s.Next > d.adminSequence+1 {
 			return errors.New("the list of losses is inconsistent")
 		}
 		previous = s.Epoch

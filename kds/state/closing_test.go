@@ -89,7 +89,7 @@ func TestOperatorsChooseWhetherPoliciesClose(t *testing.T) {
 
 	m = recoverAndClose(t, m, api.AcceptEntriesSentence)
 	expectStanding(t, "after a restore from a state without the setting", m, 1, 0)
-	if got, want := m.Losses(), []api.LossyRecovery{{Epoch: 2, NextSequence: 2}}; !slices.Equal(got, want) {
+	if got, want := m.Losses(), []api.LossyRecovery{{Epoch: 2, NextSequence: 2, SourceEpoch: 1}}; !slices.Equal(got, want) {
 		t.Errorf("losses = %v, want %v", got, want)
 	}
 	mustOperate(t, m, enable)

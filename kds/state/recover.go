@@ -181,7 +181,7 @@ func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
 		d.recoverVersions(nextRoot, losesEntries) // reads the epochs of the earlier losses, so it comes before recordLoss
 	}
 	if losesEntries {
-		d.recordLoss()
+		d.recordLoss(s.Source.Epoch)
 	}
 	if hadTrails {
 		d.markRecoveryInTrails()
@@ -192,7 +192,7 @@ func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
 
 // recordLoss records that the recovery which began this epoch has lost entries. These entries may have changed rollback
 // registers, holds (the records of needed key versions) and secrets. So all of those are now unconfirmed.
-func (d *data) recordLoss() {
+func (d *data) recordLoss(sourceEpoch uint64) {
 	if d.level >= LevelRegisters {
 		d.registers.lossEpoch = d.epoch
 	}
@@ -203,7 +203,8 @@ func (d *data) recordLoss() {
 		d.secrets.lossEpoch = d.epoch
 	}
 	if d.level >= LevelClosing {
-		d.closing.Sequences = append(slices.Clone(d.closing.Sequences), sequenceAtLoss{Epoch: d.epoch, Next: d.adminSequence + 1})
+		loss := sequenceAtLoss{Epoch: d.epoch, Next: d.adminSequence + 1, Source: sourceEpoch}
+		d.closing.Sequences = append(slices.Clone(d.closing.Sequences), loss)
 	}
 }
 

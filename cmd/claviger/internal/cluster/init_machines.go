@@ -39,6 +39,8 @@ func (plan *bootstrapPlan) whyNoListIsPossible() string {
 	switch {
 	case state.NamesAWS(plan.NodePolicy):
 		return "lists do not apply on AWS, where AWS itself signs the evidence"
+	case plan.overNetwork && len(plan.reportedList().IDs) == 0:
+		return "the machines have no ids of their own, because a cloud provider's key signs their evidence"
 	case !plan.knowsAllMachines() && plan.image.IsZero():
 		return "the machines of some nodes are unknown; give --from-nodes, or one file of --here for each node"
 	case slices.ContainsFunc(plan.reported, func(m machine) bool { return m.isOld }):

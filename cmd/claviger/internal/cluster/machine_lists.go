@@ -68,6 +68,7 @@ func (f *machinesFlags) buildStatement(ctx context.Context, s *cli.Streams, v *c
 	if err != nil {
 		return nil, nil, err
 	}
+	f.present = present
 	next := *present
 	if f.nodes != nil {
 		if next.Nodes, err = machines.ParseList(f.nodes); err != nil {
@@ -120,7 +121,8 @@ func (c MachinesChange) describeUnlistedNodes(view *clusterstatus.View) (says []
 		switch {
 		case c.Next.Nodes.Accepts(m.PlatformID) || attest.TEE(m.TEE).OnAWS():
 		case !view.Health[i].Answers:
-			says = append(says, fmt.Sprintf("node %s does not answer, and LOSES ACCESS on its last machine, %s", m.Slot, m.PlatformID))
+			says = append(says, fmt.Sprintf("node %s does not answer. If it still runs on %s, it KEEPS the root secrets and its vote until it stops",
+				m.Slot, m.PlatformID))
 		case slices.Contains(c.Leaving, m.Slot):
 			says = append(says, fmt.Sprintf("node %s has the root secrets on %s until it stops, and cannot restart there", m.Slot, m.PlatformID))
 		default:

@@ -3,11 +3,8 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"io"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -47,7 +44,7 @@ func (t *Folder) confirmGenesis(ctx context.Context, keys []string) (waits bool,
 	}
 	const question = "Check the machine's id, the operators' keys, and each line of the node policy, including its firmware. " +
 		"A bootstrap cannot be changed later.\nType yes to sign"
-	if !t.Confirmed && !AskForYes(ctx, s, question) {
+	if !t.Confirmed && !s.AskForYes(ctx, question) {
 		return false, fmt.Errorf(
 			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node %s'",
 			n.nodeAddress())
@@ -64,31 +61,4 @@ func (t *Folder) confirmGenesis(ctx context.Context, keys []string) (waits bool,
 		return true, nil
 	}
 	return t.beginBootstrap(ctx)
-}
-
-// maxAnswerBytes bounds the line that AskForYes reads.
-const maxAnswerBytes = 64
-
-// AskForYes prints a question, reads one line, and reports whether that line is "yes". An interrupt counts as no.
-func AskForYes(ctx context.Context, s *cli.Streams, question string) bool {
-	fmt.Fprintf(s.Err, "%s: ", question)
-	defer fmt.Fprintln(s.Err)
-	if s.In == nil {
-		return false
-	}
-	typed := make(chan string, 1)
-	go func() {
-		var line string
-		// Fscanln does not read ahead, so the answer to a later question stays in the input.
-		if _, err := fmt.Fscanln(io.LimitReader(s.In, maxAnswerBytes), &line); err != nil {
-			line = ""
-		}
-		typed <- line
-	}()
-	select {
-	case line := <-typed:
-		return strings.TrimSpace(line) == "yes"
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -113,6 +113,7 @@ func (f *statementFlags) runWithView(
 			return err
 		}
 		ch.Present = f.present
+		ch.entry.Machines, _ = f.present.(*api.MachineLists)
 		ch.entry.Time = v.Target.Now().UTC()
 		ch.entry.Command = journal.CommandLine(cmd)
 		if len(f.keys) > 0 {

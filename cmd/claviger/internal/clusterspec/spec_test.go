@@ -62,6 +62,7 @@ func TestMistakesAreNamed(t *testing.T) {
 }
 
 func TestExamplesOfTheGuidesAreValid(t *testing.T) {
+	placeholders := strings.NewReplacer("<64 hex digits>", someKey, "<32 hex digits>", someKey[:32])
 	for page, prefix := range map[string]string{"how-to/nodes.md": minimal, "how-to/function-hosts.md": minimal, "reference/cluster-yaml.md": ""} {
 		raw, err := os.ReadFile("../../../../docs/" + page)
 		blocks := regexp.MustCompile("(?s)```yaml\r?\n(.*?)```").FindAllStringSubmatch(string(raw), -1)
@@ -69,7 +70,7 @@ func TestExamplesOfTheGuidesAreValid(t *testing.T) {
 			t.Fatalf("found no YAML example in %s (read error: %v)", page, err)
 		}
 		for _, block := range blocks {
-			if _, err := Parse([]byte(prefix + strings.ReplaceAll(block[1], "<64 hex digits>", someKey))); err != nil {
+			if _, err := Parse([]byte(prefix + placeholders.Replace(block[1]))); err != nil {
 				t.Errorf("%s: %v", page, err)
 			}
 		}

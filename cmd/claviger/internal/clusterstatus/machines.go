@@ -2,6 +2,7 @@ package clusterstatus
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -66,6 +67,11 @@ func writeMachines(table cli.Rows, c *api.Cluster) {
 	}
 	if c.AWS && c.Machines != (api.MachineCounts{}) {
 		lines = append(lines, "the lists do not apply to evidence from AWS, which this cluster accepts")
+	}
+	for _, m := range c.Members {
+		if m.Unlisted {
+			lines = append(lines, fmt.Sprintf("node %s was last admitted on the UNLISTED machine %s. If it still runs, it has the root secrets", m.Slot, m.PlatformID))
+		}
 	}
 	table.List("machines", lines)
 }

@@ -27,6 +27,9 @@ func (c *check) checkDeclaration() {
 		return
 	}
 	c.Completes = c.reachesThresholdAfterChain()
+	if c.kind == govern.Reopen {
+		c.reading = &reading{document: c.after.Document}
+	}
 	cover := c.Coverage()
 	switch {
 	case cover.Lacking == 0:
@@ -66,7 +69,8 @@ func (c *check) checkSecrets(cover *Coverage) {
 	}
 	lost, err := c.LostSecrets()
 	if err != nil {
-		c.Warnings.Addf(WarnJournalIncomplete, "the secrets were not compared with the journals: %v", err)
+		c.refuse(refusef(CodeJournalAhead, "the confirmation may release outdated values, because the secrets could not be compared with "+
+			"the journals: %v.\nConfirm with a key that can list them: claviger repair %s%s --confirm --key …", err, c.Reference, c.SameCluster))
 	}
 	var names []string
 	for _, task := range lost {

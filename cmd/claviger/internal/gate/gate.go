@@ -177,6 +177,7 @@ type Verdict struct {
 
 	refusal error
 	text    []byte
+	reading *reading
 }
 
 // Clearance returns the permission to sign the statement, or the reason to refuse it.
@@ -184,7 +185,7 @@ func (v *Verdict) Clearance() (Clearance, error) {
 	if v.refusal != nil {
 		return Clearance{}, v.refusal
 	}
-	return Clearance{text: v.text}, nil
+	return Clearance{text: v.text, reading: v.reading}, nil
 }
 
 // The codes of refusals, which package admin lists among its own.

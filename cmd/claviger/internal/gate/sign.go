@@ -57,13 +57,19 @@ func isReformattedKey(file string) bool {
 }
 
 // Clearance is the permission to sign one text. The zero value permits nothing.
-type Clearance struct{ text []byte }
+type Clearance struct {
+	text    []byte
+	reading *reading // nil unless a person must first read something
+}
 
 // Sign signs a cleared text with the SSH key in a file. It prefers ssh-keygen, which supports agents, security keys and
 // passphrases. It signs in this process if ssh-keygen is not installed, or would not be able to read the key's format.
 func Sign(ctx context.Context, s *cli.Streams, key string, cleared Clearance) ([]byte, error) {
 	if cleared.text == nil {
 		return nil, errNotCleared
+	}
+	if err := cleared.reading.ask(ctx, s); err != nil {
+		return nil, err
 	}
 	signature, err := signWithFile(ctx, s, key, cleared.text)
 	if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
@@ -205,7 +204,7 @@ func (p *publisher) confirm(ctx context.Context, title string, says []string) er
 			fmt.Fprintln(p.s.Err, "  "+cli.Plain(line))
 		}
 	}
-	if p.confirmed || cluster.AskForYes(ctx, p.s, "Type yes to sign") {
+	if p.confirmed || p.s.AskForYes(ctx, "Type yes to sign") {
 		return nil
 	}
 	return errors.New("this statement was not signed, because the answer was not \"yes\".\nRepeat the command to continue here. In a script, add --yes")

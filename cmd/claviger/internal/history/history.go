@@ -356,6 +356,31 @@ func (h *History) wasConfirmedAfter(lost *record, o Options) bool {
 	return o.Confirmed || h.wasRepairedAfter(lost)
 }
 
+// wasAcceptedAfter is like wasConfirmedAfter for a lost change, but only the approvers whom that change has left count. Otherwise a
+// removed approver could make their own grants final. A confirmation is not in the cluster's history, so a journal must have it.
+func (h *History) wasAcceptedAfter(lost *record, o Options) bool {
+	entitled := &lost.Document.Approvers
+	endsRepair := func(r *record) bool {
+		isEnough := uint64(len(r.approvalsBy(entitled))) >= entitled.Threshold
+		return r.inCluster && r.Epoch > lost.Epoch && isEnough && slices.Contains(strings.Fields(r.Holders+" "+r.Gone), LostHolders)
+	}
+	confirms := func(e journal.Entry) bool {
+		if e.Policy != h.Policy.ID || e.Epoch <= lost.Epoch || e.Refused {
+			return false
+		}
+		st, err := govern.Parse([]byte(e.Statement))
+		if err != nil || st.Kind != govern.ConfirmRegisters || st.Register != "" {
+			return false
+		}
+		signers, _ := e.Signers() // none if a signature is invalid
+		return slices.ContainsFunc(signers, func(key govern.Key) bool {
+			_, isApprover := entitled.Find(key.Wire)
+			return isApprover
+		})
+	}
+	return slices.ContainsFunc(h.records, endsRepair) || (o.Confirmed && slices.ContainsFunc(h.entries, confirms))
+}
+
 // WasRecovered reports whether the cluster has had a recovery. Otherwise nothing can have been lost.
 func (h *History) WasRecovered() bool { return h.cluster.Epoch > 1 }
 

@@ -74,6 +74,40 @@ func TestLostHandoverStopsTheChain(t *testing.T) {
 	}
 }
 
+// While a plan waits for a handover, a reopening would release the build that the lost statements revoke.
+func TestReopeningBeforeALostHandoverIsUnsafe(t *testing.T) {
+	handover := govern.Statement{Kind: govern.SettleHandover, Handover: &govern.Handover{TEE: "sgx", Code: "bb", Keys: []govern.OfferedKey{{Name: "db"}}}}
+	disable := func(counter uint64) *record {
+		return signedRecord(1, "b", govern.Statement{Kind: govern.DisableKeys, Counter: counter})
+	}
+	for name, c := range map[string]struct {
+		after        *record // the lost statement after the handover
+		wantUnsafe   bool
+		wantDisabled uint64
+	}{
+		"a further build":                {after: changeRecord(1, "b", "bc")},
+		"a revocation":                   {after: changeRecord(1, "b", "c"), wantUnsafe: true},
+		"an old version is disabled":     {after: disable(1), wantDisabled: 1},
+		"the newest version is disabled": {after: disable(2), wantDisabled: 1, wantUnsafe: true},
+	} {
+		h := &History{Policy: &api.Policy{Counter: 2}, Exists: true, cluster: &api.Cluster{Epoch: 2}, inForce: documentAllowing("b")}
+		h.records = []*record{signedRecord(1, "b", handover), c.after}
+		p := h.Plan(Options{})
+		if got := p.Reopening().ExceedsJournal(); got != c.wantUnsafe {
+			t.Errorf("%s: the reopening is unsafe: %t, want %t", name, got, c.wantUnsafe)
+		}
+		disabled := uint64(0)
+		for _, step := range p.Steps {
+			if step.Kind == govern.DisableKeys {
+				disabled = step.Counter
+			}
+		}
+		if disabled != c.wantDisabled {
+			t.Errorf("%s: the plan disables versions up to %d, want %d", name, disabled, c.wantDisabled)
+		}
+	}
+}
+
 func TestSecondLossKeepsABuildOut(t *testing.T) {
 	first, second := changeRecord(1, "a", "bc"), changeRecord(2, "a", "c")
 	first.id, second.id, second.inCluster = api.ID{1}, api.ID{2}, false

@@ -47,14 +47,21 @@ func (h *History) documentsBefore(epoch uint64, o Options) (documents []*govern.
 	return documents
 }
 
-// MayCover reports whether the entries can be all that a key has signed before an epoch. They must have been begun by then, and
-// must have each earlier statement that the cluster has from that key. What a repair has added to them since proves nothing.
+// MayCover reports whether the entries can be all that a key has signed before an epoch. They must have been begun in the
+// first epoch that has lost entries, or before. They must also have each earlier statement that the cluster has from that key.
+// What a repair has added to them since proves nothing.
 func (h *History) MayCover(key govern.Key, entries []journal.Entry, epoch uint64) bool {
+	firstLost := epoch - 1
+	for _, loss := range h.cluster.Losses {
+		if loss.Epoch == epoch && loss.SourceEpoch > 0 {
+			firstLost = loss.SourceEpoch
+		}
+	}
 	begun := false
 	recorded := map[string]bool{}
 	for _, e := range entries {
 		isEarlier := !e.Copied && e.Epoch > 0 && e.Epoch < epoch
-		begun = begun || isEarlier
+		begun = begun || (isEarlier && e.Epoch <= firstLost)
 		// A creation need not name its epoch, so it may be later. Its signer has then recorded it before sending it.
 		if isEarlier || (!e.Copied && !e.Done) {
 			recorded[e.Statement] = true

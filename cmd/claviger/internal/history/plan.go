@@ -65,6 +65,9 @@ type Plan struct {
 	Tasks      []Task
 	Document   *govern.Document // the document in force after Steps
 
+	// PermitsMore means that a task keeps Steps from withholding all that the lost statements have withheld.
+	PermitsMore bool
+
 	// Usurped lists the statements that have granted something since the loss, with a key that the lost statements remove.
 	Usurped []Step
 }
@@ -154,7 +157,7 @@ func (h *History) planWith(o Options, assumed *record) *Plan {
 			p.retired = r
 		}
 	}
-	p.intent = foldRecords(records, func(lost *record) bool { return h.wasConfirmedAfter(lost, o) })
+	p.intent = foldRecords(records, func(lost *record) bool { return h.wasAcceptedAfter(lost, o) })
 	for _, r := range p.intent.usurped {
 		p.Usurped = append(p.Usurped, Step{Statement: *r.Statement, ID: r.id, Before: r.base()})
 	}
@@ -163,16 +166,44 @@ func (h *History) planWith(o Options, assumed *record) *Plan {
 	if !p.restoreCreation() {
 		return &p.Plan
 	}
-	if !p.restoreDocument() {
-		return &p.Plan
-	}
-	if !p.restoreRoots() {
+	if !p.restoreDocument() || !p.restoreRoots() {
+		p.stopEarly()
 		return &p.Plan
 	}
 	p.restoreMoves()
 	p.restoreDisabling()
 	p.restoreRetirement()
 	return &p.Plan
+}
+
+// stopEarly ends a plan that waits for a task. The policy may be reopened meanwhile, so the plan still disables the versions
+// that exist, and says whether that leaves anything open.
+func (p *planner) stopEarly() {
+	wanted := uint64(0) // the last version that the lost statements withhold
+	if p.intent.disable.isLost() {
+		wanted = p.intent.disable.Counter
+	}
+	if p.lostRetiredVersion() > 0 || (p.retired != nil && p.counter == 1) {
+		wanted = max(wanted, p.retired.Counter)
+	}
+	possible := min(wanted, p.counter-1) // the newest version cannot be disabled
+	if p.history.Exists && possible > max(p.history.Policy.Disabled, p.history.Policy.Retired) {
+		disable := govern.Statement{Kind: govern.DisableKeys, Counter: possible}
+		p.Steps = append(p.Steps, Step{Statement: disable, Before: p.Document, Note: "lost statements had disabled or retired them"})
+	}
+	p.PermitsMore = wanted > possible
+	if intended := p.intent.document; intended != nil && len(access.Of(p.Document).Beyond(access.Of(intended))) > 0 {
+		p.PermitsMore = true
+	}
+}
+
+// Reopening returns the step that reopens the policy after the plan's steps.
+func (p *Plan) Reopening() Step {
+	step := Step{Statement: govern.Statement{Kind: govern.Reopen}, Before: p.Document}
+	if p.PermitsMore {
+		step.Note = noteEarlyReopening
+	}
+	return step
 }
 
 func (p *planner) addStep(lost *record, st govern.Statement, note string) {
@@ -258,12 +289,15 @@ func (p *planner) checkAgreement(r *record, counter uint64) bool {
 }
 
 const (
-	noteRevokedBuilds = "WARNING: this allows the revoked builds from the time of the lost handover, until the repair has repeated it"
-	noteReplacedKey   = "WARNING: workloads have used another key of this name since the loss, and this replaces it"
+	noteRevokedBuilds  = "WARNING: this allows the revoked builds from the time of the lost handover, until the repair has repeated it"
+	noteReplacedKey    = "WARNING: workloads have used another key of this name since the loss, and this replaces it"
+	noteEarlyReopening = "UNSAFE: until the lost handover is repeated, builds or key versions that the lost statements withhold are released"
 )
 
 // ExceedsJournal reports whether a step for a lost handover does more than the approvers had signed.
-func (s Step) ExceedsJournal() bool { return s.Note == noteRevokedBuilds || s.Note == noteReplacedKey }
+func (s Step) ExceedsJournal() bool {
+	return s.Note == noteRevokedBuilds || s.Note == noteReplacedKey || s.Note == noteEarlyReopening
+}
 
 // restoreDocument repeats lost handovers and lost changes of the document. In a handover, the approvers accept keys
 // that a build offers to the policy. The handovers come first, because the last document may revoke the builds that

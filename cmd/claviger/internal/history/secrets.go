@@ -47,12 +47,15 @@ func (h *History) LostSecrets(stored []api.SecretInfo, o Options) (tasks []Task)
 	isUsurped := h.usurpedWrites(o)
 	for _, info := range stored {
 		current[info.Name] = info
+	}
+	last := h.lastSecretWrites(current)
+	for _, info := range stored {
 		usurped[info.Name] = isUsurped(info)
-		if usurped[info.Name] && !info.Deleted {
+		_, isInJournal := last[info.Name]
+		if usurped[info.Name] && !(info.Deleted && isInJournal) {
 			tasks = append(tasks, usurpedTask(h.Policy.Name, info))
 		}
 	}
-	last := h.lastSecretWrites(current)
 	for _, name := range sortedKeys(last) {
 		write := last[name]
 		if err := h.checkWriter(write.entry); err != nil {
@@ -124,6 +127,13 @@ func usurpedTask(policy string, info api.SecretInfo) Task {
 	task.Says = []string{
 		fmt.Sprintf("version %d of the secret %s was stored since the loss, by a key that the lost statements remove", info.Version, info.Name),
 		"delete the secret, or replace FILE with a file that has the right value",
+	}
+	if info.Deleted { // nothing wrong would be released, so this is only advice
+		task.ID = api.ID{}
+		task.Says = []string{
+			fmt.Sprintf("the secret %s was deleted since the loss, by a key that the lost statements remove", info.Name),
+			"if it is still needed, replace FILE with a file that has its value",
+		}
 	}
 	return task
 }

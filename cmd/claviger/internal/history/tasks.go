@@ -25,7 +25,7 @@ type operatorHistory struct {
 	recoveries []*api.RecoveryStatement
 	seenEpochs map[uint64]bool // the epochs that are known to have begun
 
-	listsOfEpoch map[uint64]*api.MachineLists // that each recovery has signed; nil for one without lists
+	lastListing map[string]uint64 // by operator key: the epoch of the last recovery with which it has signed lists of machines
 }
 
 // LostOperatorStatements returns a task for each of the operators' statements that the cluster has lost and that no journal
@@ -35,6 +35,10 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 	for i, r := range h.records {
 		if h.isLost(r) && !h.isSettled(i) {
 			task := r.asTask()
+			if r.Kind == api.AdminMachines { // repeating it would also undo what the restore has changed
+				task.Command = nil
+				task.Says = append(task.Says, "make sure that cluster.yaml lacks each machine that this has removed, apply it, and then --skip this task")
+			}
 			task.Says = append(task.Says, h.warnOfLaterStatement(r)...)
 			tasks = append(tasks, task)
 		}
@@ -45,7 +49,7 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 // newOperatorHistory verifies the operators' entries. It leaves out each one that no current operator has signed, and returns
 // an error for it.
 func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []journal.Entry) (h *operatorHistory, damage []error) {
-	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}, listsOfEpoch: map[uint64]*api.MachineLists{}}
+	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}, lastListing: map[string]uint64{}}
 	for _, e := range entries {
 		h.seenEpochs[e.Epoch] = true
 		if e.Operator == nil && e.Recovery == nil {
@@ -62,7 +66,9 @@ func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []jour
 		}
 		if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
 			h.recoveries = append(h.recoveries, recovery)
-			h.listsOfEpoch[recovery.Epoch] = e.Machines
+			if e.Machines != nil {
+				h.lastListing[string(key)] = max(h.lastListing[string(key)], recovery.Epoch)
+			}
 		} else if st, err := api.ParseAdmin(e.Operator); err == nil {
 			h.records = append(h.records, operatorRecord{st, e})
 		}
@@ -95,7 +101,7 @@ func (h *operatorHistory) isLost(r operatorRecord) bool {
 // isSettled reports whether h.records[i] needs no task even if it is lost.
 func (h *operatorHistory) isSettled(i int) bool {
 	r := h.records[i]
-	if r.entry.Refused || r.Epoch >= h.cluster.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket || h.isRestoredByRecovery(r) {
+	if r.entry.Refused || r.Epoch >= h.cluster.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket || h.isReplacedByRecovery(r) {
 		return true
 	}
 	for j, o := range h.records {
@@ -120,19 +126,11 @@ func (h *operatorHistory) isSettled(i int) bool {
 	return false
 }
 
-// isRestoredByRecovery reports whether r lists machines, and a later recovery has begun its epoch with the same lists.
-func (h *operatorHistory) isRestoredByRecovery(r operatorRecord) bool {
-	body, err := r.Open()
-	lost, listsMachines := body.(*api.MachineLists)
-	if err != nil || !listsMachines {
-		return false
-	}
-	for epoch, lists := range h.listsOfEpoch {
-		if epoch > r.Epoch && h.seenEpochs[epoch] && lists != nil && lists.Equal(lost) {
-			return true
-		}
-	}
-	return false
+// isReplacedByRecovery reports whether r lists machines, and its signer has since signed other lists with a recovery. That
+// recovery has been checked against the signer's journal.
+func (h *operatorHistory) isReplacedByRecovery(r operatorRecord) bool {
+	signer, _ := r.entry.Prover() // verified already
+	return r.Kind == api.AdminMachines && h.lastListing[string(signer)] > r.Epoch
 }
 
 // repeats reports whether the statement later repeats the statement original in a later epoch, and was applied as far as

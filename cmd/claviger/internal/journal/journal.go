@@ -58,7 +58,8 @@ type Entry struct {
 	Says     []string       `json:"says,omitempty"`     // a description for people
 	Proof    []api.Approval `json:"proof,omitempty"`    // an operator's signature of this entry
 
-	// Machines are the lists that the operator has signed with a bootstrap or a recovery.
+	// Machines are the lists that the operator has signed with a bootstrap or a recovery. Beside a statement that replaces the
+	// lists, they are the former ones, which show what it has removed.
 	Machines *api.MachineLists `json:"machines,omitempty"`
 
 	Skip    api.ID `json:"skip,omitzero"`     // the hash of a lost statement that the key's owner has decided not to repeat

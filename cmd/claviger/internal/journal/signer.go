@@ -132,19 +132,24 @@ func (signed Signer) MachineLists(cluster api.ID) (history []api.MachineLists) {
 	}
 	var all []signedLists
 	for _, e := range signed { // these begin their epochs, so they come first
-		if e.Cluster != cluster || e.Machines == nil {
+		if e.Cluster != cluster {
 			continue
+		}
+		if st, err := api.ParseAdmin(e.Operator); err == nil { // an earlier epoch has gone on, so those recoveries were given up
+			all = slices.DeleteFunc(all, func(s signedLists) bool { return s.epoch > st.Epoch })
 		}
 		epoch := e.Epoch
 		if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
 			epoch = recovery.Epoch
 		}
-		all = append(all, signedLists{epoch, e.Machines})
+		if e.Machines != nil && e.Operator == nil {
+			all = append(all, signedLists{epoch, e.Machines})
+		}
 	}
 	for _, st := range signed.effectiveStatements(cluster) {
 		body, err := st.Open()
 		if lists, ok := body.(*api.MachineLists); err == nil && ok {
-			all = append(all, signedLists{st.Epoch, lists})
+			all = append(all, signedLists{st.Epoch, cmp.Or(st.entry.Machines, lists)}, signedLists{st.Epoch, lists})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b signedLists) int { return cmp.Compare(a.epoch, b.epoch) })

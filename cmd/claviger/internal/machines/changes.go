@@ -12,6 +12,7 @@ import (
 var FirstUseAdvice = []string{
 	"These ids are trusted on first use. Compare each with 'claviger here' on the machine's own console, or with your inventory.",
 	"Add a spare under machines.nodes in cluster.yaml, for a rehearsal and for a quick replacement.",
+	"On shared cloud hosts, where a restart can change the machine, write 'nodes: any' there instead.",
 }
 
 // Describe returns one line for each list, which says how long it is.

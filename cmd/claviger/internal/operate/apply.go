@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -110,7 +109,7 @@ func (a *applier) printProgress(format string, values ...any) {
 }
 
 func (a *applier) confirm(ctx context.Context, action string) error {
-	if a.yes || cluster.AskForYes(ctx, a.Streams, "Type yes to "+action) {
+	if a.yes || a.Streams.AskForYes(ctx, "Type yes to "+action) {
 		return nil
 	}
 	return errors.New(`stopped, because the answer was not "yes". In a script, use --yes`)

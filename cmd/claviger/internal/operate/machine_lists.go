@@ -50,7 +50,7 @@ func (p *plan) excludeUnlisted() error {
 		unlisted := p.checkListed(m)
 		isMember := !m.Functions && m.isServing() && m.checkMember(p.view) == nil
 		if unlisted != nil && isMember {
-			return cli.Usagef("%s is running, and could not restart, because %w", m, unlisted)
+			return cli.Usagef("%s is running, and could not restart, because %w.\nOtherwise stop it, and replace or remove the node", m, unlisted)
 		}
 		m.problem = unlisted
 	}

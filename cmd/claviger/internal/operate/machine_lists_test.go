@@ -139,6 +139,10 @@ func TestRestoreTakesTheListsFromTheOperators(t *testing.T) {
 		t.Error("the restore has brought back the list of its snapshot")
 	}
 	l.wantNoPlan("")
+	repair := "repair --journal @alice.key.journal --cluster @production/cluster.json"
+	if out := l.wantOutput(0, "", repair); strings.Contains(out, "cluster machines") {
+		t.Error("the repair advises to replace the lists that the restore has signed")
+	}
 }
 
 func TestRehearsalNeedsAListedSpareAndTakesKeysFromPipes(t *testing.T) {
@@ -158,7 +162,7 @@ func TestRehearsalNeedsAListedSpareAndTakesKeysFromPipes(t *testing.T) {
 		must(t, errors.Join(err, input.Close()))
 		rehearse += fmt.Sprint(" --share-key /dev/fd/", output.Fd())
 	}
-	l.wantOutput(0, "It is on your list", rehearse)
+	l.wantOutput(0, "It is on your list, but NEW", rehearse)
 }
 
 func TestFolderFromASnapshotLacksItsLists(t *testing.T) {
@@ -168,7 +172,7 @@ func TestFolderFromASnapshotLacksItsLists(t *testing.T) {
 	l.replaceMachines("a")
 	l.wantOutput(2, "has lost that list", restore)
 	must(t, os.Remove(l.pathOf("new/node-policy.json"))) // as the snapshot's storage provider could
-	l.wantOutput(1, "although you have last signed a list", restore)
+	l.wantOutput(1, "you have last signed a list", restore)
 	l.vms["a"].wantNoSecrets()
 	l.writeFile("new/cluster.yaml", l.readFile("new/cluster.yaml")+fmt.Sprintf("machines: {nodes: [%s]}\n", l.idOf("a-new")))
 	l.wantOutput(0, "RESTORED", restore)

@@ -130,7 +130,8 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 		return err
 	}
 	f.signers.operatorKeys = f.keys
-	if err := f.signers.confirmMachines(s, verified.id, f.listed); err != nil {
+	f.signers.otherJournals = f.journals
+	if _, err := f.signers.confirmMachines(s, verified.id, f.listed); err != nil {
 		return fmt.Errorf("nothing was signed: %w", err)
 	}
 	f.proof, err = readProof(s, verified, f.findPolicyFile(verified.id), &f.signers, f.journals)

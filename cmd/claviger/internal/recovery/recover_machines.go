@@ -7,15 +7,16 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-
-	"golang.org/x/term"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -37,13 +38,29 @@ func (f *recoverFlags) readListedMachines(s *cli.Streams) (machines.Section, err
 		return spec.Listed, nil
 	}
 
-	dir := f.ownFolder
-	if dir == "" && f.policyFile == "" {
-		return machines.Section{}, nil
+	switch {
+	case f.ownFolder != "":
+		return readMachinesIn(f.ownFolder)
+	case f.policyFile != "":
+		return readMachinesIn(filepath.Dir(f.policyFile))
 	}
-	if dir == "" {
-		dir = filepath.Dir(f.policyFile)
+	return machines.Section{}, nil
+}
+
+// checkListBesideDocument refuses a machine that the cluster folder around a document does not list, if the flags name no lists.
+// A host may have written that folder, so it can only refuse.
+func (f *recoverFlags) checkListBesideDocument(document string, machine api.ID, isOnAWS bool) error {
+	if f.listed != (machines.Section{}) || isOnAWS {
+		return nil
 	}
+	beside, err := readMachinesIn(folderOfDocument(document))
+	if err != nil || beside.Nodes.Machines().Accepts(machine) {
+		return err
+	}
+	return nodepolicy.UnlistedError(machine)
+}
+
+func readMachinesIn(dir string) (machines.Section, error) {
 	spec, err := clusterspec.Read(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return machines.Section{}, err
@@ -51,25 +68,53 @@ func (f *recoverFlags) readListedMachines(s *cli.Streams) (machines.Section, err
 	return clusterspec.ListedMachines(dir, spec)
 }
 
-// confirmMachines refuses lists that bring back what one of these operators has removed.
-func (f *ownerFlags) confirmMachines(s *cli.Streams, clusterID api.ID, listed machines.Section) error {
+// signedLists holds the lists of machines that each journal has.
+type signedLists []machines.History
+
+// readSignedLists reads the journals of the operators who run the command, and those that they have added with --journal.
+func (f *ownerFlags) readSignedLists(s *cli.Streams, clusterID api.ID) (all signedLists, err error) {
 	signers, err := f.readJournals(s)
+	for _, name := range f.otherJournals {
+		signers = append(signers, slices.DeleteFunc(journal.ReadIntact(s, []string{name}, clusterID), lacksOperatorSignature))
+	}
+	for _, signed := range signers {
+		all = append(all, signed.MachineLists(clusterID))
+	}
+	return all, err
+}
+
+// last returns the lists that the first journal with any has signed last.
+func (all signedLists) last() *api.MachineLists {
+	for _, history := range all {
+		if len(history) > 0 {
+			return &history[len(history)-1]
+		}
+	}
+	return &api.MachineLists{}
+}
+
+// confirmMachines refuses lists that bring back what a journal shows as removed. It returns the lists that were signed last.
+func (f *ownerFlags) confirmMachines(s *cli.Streams, clusterID api.ID, listed machines.Section) (*api.MachineLists, error) {
+	signed, err := f.readSignedLists(s, clusterID)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	lists := &api.MachineLists{Nodes: listed.Nodes.Machines(), Workloads: listed.Workloads.Machines()}
-	for _, signed := range signers {
-		returns := strings.Join(machines.History(signed.MachineLists(clusterID)).Returns(lists), ",\nand ")
+	for _, history := range signed {
+		returns := strings.Join(history.Returns(lists), ",\nand ")
+		if returns != "" && listed == (machines.Section{}) {
+			returns = "you have last signed a list of machines, and this command has found none"
+		}
 		switch {
 		case returns == "":
 		case f.ignoreJournal:
 			s.Notice("WARNING: " + returns)
 		default:
-			return fmt.Errorf("%s.\nUse the current machines section of your own cluster.yaml; 'cluster recover' takes that file with --machines. "+
-				"If you mean this, or your journal is outdated, add --%s", returns, ignoreJournalFlag)
+			return nil, fmt.Errorf("%s.\nUse the current machines section of your own cluster.yaml; 'cluster recover' takes that file with --machines. "+
+				"If you mean this, add --%s, which also turns off the journal's other checks", returns, ignoreJournalFlag)
 		}
 	}
-	return nil
+	return signed.last(), nil
 }
 
 // checkHistoryListed refuses to continue a history that lists machines, if the operators' file does not mention them.
@@ -87,19 +132,34 @@ func checkHistoryListed(listed machines.Section, source *node.ArchiveReport) err
 type approvedRequest struct{ request *node.RecoveryRequest }
 
 // approveMachine shows the machine that is about to get shares. A person at a terminal can refuse, unless isConfirmed is set.
-func approveMachine(ctx context.Context, s *cli.Streams, r *node.RecoveryRequest, view *requestView, isConfirmed bool) (approvedRequest, error) {
-	standing := "You have no list of machines, so compare that id with 'claviger here' on your machine"
+func (f *returnFlags) approveMachine(
+	ctx context.Context, s *cli.Streams, r *node.RecoveryRequest, view *requestView, isConfirmed bool,
+) (approvedRequest, error) {
+	standing := "No list of machines has checked it, so compare that id with 'claviger here' on your machine"
 	if view.Listed {
+		standing = "It is on your list, but NEW: your journal has no signature for it, so compare that id with your inventory"
+	}
+	if view.Listed && view.wasSigned {
 		standing = "It is on your list"
 	}
 	s.Notice(fmt.Sprintf("The shares go to the machine %s, which can then open the root secrets. %s", view.Machine, standing))
 
-	in, isFile := s.In.(*os.File)
-	hasPerson := isFile && term.IsTerminal(int(in.Fd())) && !s.JSON
-	if hasPerson && !isConfirmed && !cluster.AskForYes(ctx, s, "Type yes if this machine is yours") {
+	person := *s
+	if f.readsStandardInput() && s.ErrIsTerminal() {
+		if terminal, err := os.Open("/dev/tty"); err == nil {
+			defer terminal.Close()
+			person.In = terminal
+		}
+	}
+	if !isConfirmed && !s.JSON && person.InIsTerminal() && !person.AskForYes(ctx, "Type yes if this machine is yours") {
 		return approvedRequest{}, errors.New(`no share was returned, because the answer was not "yes"`)
 	}
 	return approvedRequest{r}, nil
+}
+
+// readsStandardInput reports whether a share or its key takes the place of the person's answers.
+func (f *returnFlags) readsStandardInput() bool {
+	return slices.ContainsFunc(slices.Concat(f.shares, f.shareKeys), func(name string) bool { return name == "-" || name == "/dev/stdin" })
 }
 
 // checkTargetMayRecover refuses an unlisted or removed machine before it gets the join key, and a node that is too old for the lists.
@@ -107,7 +167,7 @@ func (r *restorer) checkTargetMayRecover(ctx context.Context) error {
 	if err := r.VerifyNode(ctx, r.target); err != nil {
 		return err
 	}
-	if err := r.confirmMachines(r.Streams, r.file.ClusterID, r.Spec.Listed); err != nil {
+	if _, err := r.confirmMachines(r.Streams, r.file.ClusterID, r.Spec.Listed); err != nil {
 		return err
 	}
 	status, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.AnyStatus)

@@ -27,6 +27,7 @@ import (
 type ownerFlags struct {
 	operatorKeys, shareKeys []string
 	ignoreJournal           bool
+	otherJournals           []string // of other signers, from --journal
 }
 
 const ignoreJournalFlag = "ignore-journal-unsafe"

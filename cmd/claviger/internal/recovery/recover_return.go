@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/attest/nitro"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -44,8 +46,8 @@ The command compares them with the journal of the operator who owns the share ke
 that this operator has revoked. It looks for the journal beside the share key, in the current folder, and beside --key.
 Without such a journal it warns that nothing has confirmed the cluster.
 
-If your cluster.yaml lists machines, the enclave must run on one of them. In any case the command shows the machine's id
-before it writes a share, and asks you at a terminal.
+If you list machines, name your cluster.yaml with --machines, unless it is beside --node-policy. The enclave must then run on
+one of them. In any case the command shows the machine's id before it writes a share, and asks you at a terminal.
 
 The share is encrypted to this one enclave, so neither the host nor a later boot can read it. It is written to --out
 together with the shares from --with.
@@ -89,6 +91,8 @@ type requestView struct {
 	// neededIsExact is true if Needed comes from a share. The threshold of the genesis may be outdated, because later
 	// operators may have shares with another threshold.
 	neededIsExact bool
+
+	wasSigned bool // the last list in the journal has the machine
 }
 
 func (f *returnFlags) run(ctx context.Context, s *cli.Streams) error {
@@ -109,7 +113,7 @@ func (f *returnFlags) run(ctx context.Context, s *cli.Streams) error {
 		s.Notice(unconfirmedWarning)
 	}
 	if len(f.shares) > 0 || len(f.with) > 0 {
-		approved, err := approveMachine(ctx, s, r, view, f.yes)
+		approved, err := f.approveMachine(ctx, s, r, view, f.yes)
 		if err != nil {
 			return err
 		}
@@ -178,15 +182,17 @@ func (f *returnFlags) verifyRequest(s *cli.Streams) (*node.RecoveryRequest, *req
 	if err != nil {
 		return nil, nil, fmt.Errorf("no share was returned: %w", err)
 	}
-	if err := f.confirmMachines(s, id, f.listed); err != nil {
-		return nil, nil, fmt.Errorf("no share was returned: %w", err)
-	}
 	machine, err := r.Machine()
 	if err != nil {
 		return nil, nil, err
 	}
+	signed, journalErr := f.confirmMachines(s, id, f.listed)
+	if err := cmp.Or(f.checkListBesideDocument(f.request, machine, nitro.Begins(r.Quote)), journalErr); err != nil {
+		return nil, nil, fmt.Errorf("no share was returned: %w", err)
+	}
 	view := &requestView{
 		Machine:    machine,
+		wasSigned:  slices.Contains(signed.Nodes, machine),
 		Listed:     slices.Contains(j.Machines, machine),
 		ClusterID:  id.String(),
 		Name:       m.Name,

@@ -448,6 +448,9 @@ func (r *recoveryRun) nextCommandHint(signsNext bool) string {
 		if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterfolder.PolicyFile) {
 			return " --node-policy " + remedy.Path(filepath.Join(r.Dir, clusterfolder.PolicyFile))
 		}
+		if r.Spec != nil && r.Spec.Listed.Lists() != nil {
+			return " --machines " + remedy.Path(filepath.Join(r.Dir, clusterspec.File))
+		}
 		return ""
 	}
 

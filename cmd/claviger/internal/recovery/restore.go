@@ -187,6 +187,7 @@ func (r *restorer) checkClusterID(file string, id api.ID) error {
 }
 
 func (r *restorer) runRestore(ctx context.Context) error {
+	r.otherJournals = r.journals
 	if r.rehearse {
 		return r.runRehearsal(ctx)
 	}
@@ -317,7 +318,7 @@ func (r *restorer) progressWriter() io.Writer {
 
 // askOperator returns an error unless the operator types yes, or has given --yes.
 func (r *restorer) askOperator(ctx context.Context, question, refusal string) error {
-	if r.Confirmed || cluster.AskForYes(ctx, r.Streams, question) {
+	if r.Confirmed || r.Streams.AskForYes(ctx, question) {
 		return nil
 	}
 	return errors.New(refusal + `, because the answer was not "yes". Repeat this command to answer again. In a script, add --yes`)

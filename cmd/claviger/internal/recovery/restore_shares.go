@@ -41,7 +41,7 @@ func (r *restorer) returnShares(ctx context.Context) error {
 		return r.gatherShares(request.Enclave)
 	}
 
-	approved, err := approveMachine(ctx, r.Streams, request, view, r.Confirmed)
+	approved, err := f.approveMachine(ctx, r.Streams, request, view, r.Confirmed)
 	if err != nil {
 		return err
 	}

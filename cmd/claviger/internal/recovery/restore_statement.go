@@ -24,6 +24,8 @@ type restoreStatement struct {
 	view     *statementView
 	raw      []byte              // the encoded statement
 	history  *node.ArchiveReport // the source archive, which the new epoch continues
+
+	signedLists *api.MachineLists // the last ones in the journals
 }
 
 // signStatement shows the statement, and adds this operator's signatures to those in the folder. Once the folder has enough
@@ -136,7 +138,8 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	if _, err := r.confirmByJournals(r.Streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
-	if err := r.confirmMachines(r.Streams, st.verified.id, st.listed); err != nil {
+	st.signedLists, err = r.confirmMachines(r.Streams, st.verified.id, st.listed)
+	if err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
 	st.proof, err = readProof(r.Streams, st.verified, filepath.Join(r.Dir, clusterfolder.PolicyFile), &r.ownerFlags, r.journals)

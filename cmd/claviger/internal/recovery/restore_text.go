@@ -47,7 +47,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 		}
 	}
 	if lists := st.view.machineLists(); lists != nil {
-		table.List("machines", machines.DescribeInFull(lists))
+		table.List("machines", machines.DescribeChange(st.signedLists, lists))
 	}
 	if st.view.Terms != nil && !st.view.Terms.Moves.Key.IsZero() {
 		table.Add("join key", "a new one, which can reschedule nodes %d times", st.view.Terms.Moves.Allow)

@@ -53,6 +53,7 @@ func (s *testCluster) putSecret(want int, value, keys string, wantText ...string
 func TestFirstRoundReopensWithEnoughJournals(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.createPolicy(withThreshold(1, aliceAndBob, "old", "new"))
+		s.mustRun("policy list acme --waiting --key bob") // begins his journal in the epoch of the snapshot
 		s.loseChanges(true, func() { s.mustRun(s.proposeCommand(withThreshold(1, aliceAndBob, "new")) + " --key bob") })
 		s.expectKeys("after the restore", false, false)
 		s.mustRun("cluster status", "await 'claviger repair': 1, of which 1 are closed")
@@ -207,6 +208,7 @@ func TestSignerWithoutAJournalIsToldOfTheLoss(t *testing.T) {
 func TestListOfWaitingItemsSavesTheHistory(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.createPolicy(withThreshold(1, aliceAndBob, "old", "new"))
+		s.mustRun("policy list acme --waiting --key bob") // begins his journal in the epoch of the snapshot
 		s.loseChanges(true, func() {
 			s.mustRun(s.proposeCommand(withThreshold(1, aliceAndBob, "new")) + " --key alice")
 			s.mustRun("policy list acme --waiting --key bob")
@@ -222,5 +224,29 @@ func TestLostStatementOfOperatorsIsFoundAfterItsNumberIsReused(t *testing.T) {
 		panicOnError(os.Rename("operator.journal", "absent.journal"))
 		s.mustRun("cluster team other --member alice.pub --key operator")
 		s.mustRun("repair --journal absent.journal", "cluster team late")
+	})
+}
+
+func TestRemovedApproverCannotMakeTheirGrantFinal(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.createPolicy(withThreshold(1, aliceAndBob, "new"))
+		s.loseChanges(true, func() { s.mustRun(s.proposeCommand(withThreshold(1, onlyAlice, "new")) + " --key alice") })
+		s.mustRun(s.proposeCommand(withThreshold(1, aliceAndBob, "old", "new")) + " --key bob")
+		s.mustRun("policy reopen acme/shop --key bob")
+		s.mustRun("policy registers acme/shop --confirm --key bob")
+		s.mustRun("repair acme/shop --key alice", "takes back")
+		s.expectKeys("after the repair", false, true)
+	})
+}
+
+func TestConfirmationIsRefusedIfTheSecretsCannotBeCompared(t *testing.T) {
+	withoutClosing(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.putSecret(0, "withdrawn", bothKeys)
+		s.loseChanges(true, func() { s.mustRun("secret delete acme/shop/db" + bothKeys) })
+		s.mustRun("policy registers acme/shop --confirm --out confirm.json")
+		text := must(os.ReadFile("confirm.json"))
+		panicOnError(os.WriteFile("confirm.json.sig", governtest.Signatures(text, governtest.New(1))[0], 0o600))
+		s.expectExit(1, "policy submit confirm.json confirm.json.sig --journal alice.journal", "could not be compared")
 	})
 }

@@ -72,7 +72,7 @@ func (c *command) planPolicy(ctx context.Context, h *history.History) ([]history
 	}
 
 	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, history.Step.ExceedsJournal) {
-		return nil, cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
+		return nil, cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build or a disabled key version, or replace a key that is in use.\n" +
 			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
 	}
 	return steps, nil
@@ -219,7 +219,7 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 			"If another approver has written a file with --out, add --with FILE, which may settle them")
 	}
 	if c.mayReopen(p) {
-		steps = append(steps, history.Step{Statement: govern.Statement{Kind: govern.Reopen}, Before: p.Document})
+		steps = append(steps, p.Reopening())
 	}
 	// While the policy is closed, no store can catch up. So --confirm then only reopens it.
 	confirms := c.confirm && !c.standing.Closed
@@ -251,7 +251,8 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 // a lost handover needs a running build, and a lost secret cannot be stored before.
 func (c *command) mayReopen(p *history.Plan) bool {
 	exists := c.report.Closed || len(p.Steps) > 0
-	conflicts := slices.ContainsFunc(p.Tasks, blocksReopening)
+	awaitsHandover := slices.ContainsFunc(p.Tasks, func(t history.Task) bool { return t.Kind == "handover" })
+	conflicts := slices.ContainsFunc(p.Tasks, blocksReopening) || (p.PermitsMore && !awaitsHandover)
 	return c.standing.Closed && exists && !conflicts && !c.report.hasOpenQuestions()
 }
 

@@ -121,7 +121,7 @@ func TestJournalAheadBlocksNoRevocation(t *testing.T) {
 }
 
 func TestOutdatedJournalAllowsNoRevokedBuild(t *testing.T) {
-	withCluster(t, func(s *testCluster) {
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("a"))
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("a", "b"))

@@ -4,11 +4,8 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
-
-	"golang.org/x/term"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/history"
@@ -104,9 +101,7 @@ func (s *stepReport) title() string {
 // askQuestions returns the plan. If the command is about to sign at a terminal, it first lets the approver answer the plan's
 // questions, and plans again after each answer.
 func (c *command) askQuestions(h *history.History) *history.Plan {
-	in, isFile := c.s.In.(*os.File)
-	isTerminal := isFile && term.IsTerminal(int(in.Fd()))
-	if !isTerminal || c.s.JSON || !c.shouldSign() {
+	if !c.s.InIsTerminal() || c.s.JSON || !c.shouldSign() {
 		return h.Plan(c.options)
 	}
 

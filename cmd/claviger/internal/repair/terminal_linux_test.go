@@ -10,15 +10,22 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// openTerminal returns a pseudo-terminal, and the file through which the test types into it.
+func openTerminal(t *testing.T) (terminal, keyboard *os.File) {
+	keyboard = must(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))
+	t.Cleanup(func() { keyboard.Close() })
+	panicOnError(unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0))
+	number := must(unix.IoctlGetUint32(int(keyboard.Fd()), unix.TIOCGPTN))
+	terminal = must(os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0))
+	t.Cleanup(func() { terminal.Close() })
+	return terminal, keyboard
+}
+
 // At a terminal, the repair asks about an uncertain statement. Only the full word "repeat" makes it sign.
 func TestQuestionsAtATerminal(t *testing.T) {
 	testtier.Long(t)
-	keyboard := must(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))
-	defer keyboard.Close()
-	panicOnError(unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0))
-	terminal := must(os.OpenFile(fmt.Sprint("/dev/pts/", must(unix.IoctlGetUint32(int(keyboard.Fd()), unix.TIOCGPTN))), os.O_RDWR|unix.O_NOCTTY, 0))
-	defer terminal.Close()
-	withCluster(t, func(s *testCluster) {
+	terminal, keyboard := openTerminal(t)
+	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() { s.mustRun("key rotate acme/shop --key alice") })
 		s.stdin = terminal
@@ -29,5 +36,23 @@ func TestQuestionsAtATerminal(t *testing.T) {
 				s.t.Errorf("after typing %q, the key version is %d, want %d", typed, got, i+1)
 			}
 		}
+	})
+}
+
+func TestReopeningAtATerminalNeedsAYes(t *testing.T) {
+	testtier.Long(t)
+	terminal, keyboard := openTerminal(t)
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() { s.mustRun("cluster team late --member alice.pub --key operator") })
+		s.stdin = terminal
+
+		must(keyboard.WriteString("no\n"))
+		s.expectExit(1, "repair acme/shop"+bothKeys, "The reopening of acme/shop puts this in force", "the reopening was not signed")
+		s.expectKeys("after a no", false, false)
+
+		must(keyboard.WriteString("yes\n")) // one answer serves both keys
+		s.mustRun("repair acme/shop" + bothKeys)
+		s.expectKeys("after a yes", false, true)
 	})
 }
