@@ -258,6 +258,9 @@ func playRepairAfterTheRemoval(s *revokedSite) {
 		},
 		sharesSite: {firstRecipients + byOperators},
 	}
+	if s.name == policySite { // a closed policy would take no new value of the secret before its repair
+		s.mustRun("cluster close-after-loss --off" + byOperators)
+	}
 	s.loseChanges(func() {
 		for _, line := range lost[s.name] {
 			s.mustRun(line)
@@ -265,7 +268,7 @@ func playRepairAfterTheRemoval(s *revokedSite) {
 	})
 	s.revokeRows(s.rows...)
 	if s.name == policySite {
-		s.checkRows(s.repairPolicy(" --journal @pipeline.journal"), s.rows...)
+		s.checkRows(s.repairPolicy(" --journal @pipeline.journal --without-journal ben"), s.rows...) // his journal begins after the loss
 	} else {
 		s.repairCluster()
 	}

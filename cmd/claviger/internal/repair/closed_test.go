@@ -53,7 +53,6 @@ func (s *testCluster) putSecret(want int, value, keys string, wantText ...string
 func TestFirstRoundReopensWithEnoughJournals(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.createPolicy(withThreshold(1, aliceAndBob, "old", "new"))
-		s.mustRun("policy list acme --waiting --key bob") // begins his journal in the epoch of the snapshot
 		s.loseChanges(true, func() { s.mustRun(s.proposeCommand(withThreshold(1, aliceAndBob, "new")) + " --key bob") })
 		s.expectKeys("after the restore", false, false)
 		s.mustRun("cluster status", "await 'claviger repair': 1, of which 1 are closed")
@@ -208,7 +207,6 @@ func TestSignerWithoutAJournalIsToldOfTheLoss(t *testing.T) {
 func TestListOfWaitingItemsSavesTheHistory(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.createPolicy(withThreshold(1, aliceAndBob, "old", "new"))
-		s.mustRun("policy list acme --waiting --key bob") // begins his journal in the epoch of the snapshot
 		s.loseChanges(true, func() {
 			s.mustRun(s.proposeCommand(withThreshold(1, aliceAndBob, "new")) + " --key alice")
 			s.mustRun("policy list acme --waiting --key bob")

@@ -224,18 +224,33 @@ func (s *testCluster) readPolicy() api.Policy {
 // declares the data loss. Otherwise the cluster does not know of it, and derives new key versions from another root than the lost ones
 // had.
 func (s *testCluster) loseChanges(admitted bool, lost func()) {
-	resume, recoverCopy, folder := simcluster.Resume, simcluster.Restart, "nodes/kds-a"
+	const folder = "nodes/kds-a"
+	recoverCopy := simcluster.RestartWithLoss
 	if admitted {
-		resume, recoverCopy, folder = simcluster.Restart, simcluster.RestartWithLoss, "nodes/kds-copy"
+		synctest.Wait() // until the node has written everything
+		panicOnError(os.CopyFS("copy", os.DirFS(folder)))
+	} else {
+		recoverCopy = simcluster.Restart
+		panicOnError(s.nodes.Kill(slots[0]))
+		panicOnError(os.CopyFS("copy", os.DirFS(folder)))
+		s.nodes = must(simcluster.Resume(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 	}
-	panicOnError(s.nodes.Kill(slots[0]))
-	panicOnError(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
-	s.nodes = must(resume(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 	lost()
 	panicOnError(s.nodes.Kill(slots[0]))
 	panicOnError(os.RemoveAll(folder))
 	panicOnError(os.Rename("copy", folder))
 	s.nodes = must(recoverCopy(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
+}
+
+// loseEpoch runs lost in an epoch of its own, and then discards that epoch with a declared loss. Its root is still on the disk.
+func (s *testCluster) loseEpoch(lost func()) {
+	panicOnError(s.nodes.Kill(slots[0]))
+	panicOnError(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
+	s.nodes = must(simcluster.Restart(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
+	lost()
+	panicOnError(s.nodes.Kill(slots[0]))
+	panicOnError(os.Rename("copy", "nodes/kds-copy"))
+	s.nodes = must(simcluster.RestartWithLoss(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 }
 
 // losePolicy loses a creation, a revocation and a rotation. The function that it returns checks the repair.

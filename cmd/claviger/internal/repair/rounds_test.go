@@ -209,7 +209,7 @@ func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
 	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
-		s.loseChanges(true, func() { // this discards an epoch, whose root becomes the default
+		s.loseEpoch(func() { // its root becomes the default
 			s.proposeAndApprove("key rotate acme/shop --generation 1")
 			before = s.requestKey("new", 2)
 		})
