@@ -174,6 +174,8 @@ func (o operators) repairLoss(retire bool) error {
 // repairWithoutJournal restores the policy from its file alone. Other losses show up later, when workloads are refused.
 func (o operators) repairWithoutJournal() {
 	_ = o.asApprover("policy", "propose", o.pathOf(policyFile)) // fails if the document is already in force
+	_ = o.asApprover("policy", "reopen", policyName)            // fails if the policy is open
+	_, _ = o.signLostStatements(false)                          // the writer's journal may name lost secrets, which a closed policy did not take
 	o.restartWorkloads()
 	o.confirmRegisters()
 }
