@@ -67,9 +67,9 @@ func (s *Service) readOrWriteHold(ctx context.Context, ev api.Evidence, req *api
 		return api.HoldReply{}, err
 	}
 	reply := s.holdReply(client, req, holding)
+	reply.Members = memberAddresses(client.view.Members) // a program that seals sends this request instead of polls
 	if isPoll(ctx, req) {
 		reply.Changes = s.changesFor(client)
-		reply.Members = memberAddresses(client.view.Members)
 	}
 	return reply, nil
 }

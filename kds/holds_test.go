@@ -91,6 +91,19 @@ func (w *holdWorld) submitRetirement(st *govern.Statement, refusedFor string) {
 	}
 }
 
+// A program that seals all the time sends only these requests, so it must learn new addresses from them.
+func TestEveryReplyAboutAHoldListsTheMembers(t *testing.T) {
+	w := newHoldWorld(t, state.KnownLevel())
+	w.wantHoldOutcome(w.evidenceOfBuild(3), w.newHoldRequest("program:shop", 1), api.HoldDone) // this also stores the collateral
+	w.admitMember("a", 1)
+	read := w.newHoldRequest("program:shop", 1)
+	read.Set = nil
+	reply := must[api.HoldReply](t)(w.service.Hold(t.Context(), w.evidenceOfBuild(3), read))
+	if want := memberAddresses(w.machine.View().Members); want == "" || reply.Members != want {
+		t.Errorf("members = %q, want %q", reply.Members, want)
+	}
+}
+
 // A key version cannot be retired until each of its holders has moved to a newer one. Backups are listed, but do not block it.
 func TestRetirementWaitsForHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())

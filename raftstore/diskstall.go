@@ -33,6 +33,9 @@ func (t *transport) checkDiskResponsive(now time.Time) error {
 // more entries.
 func (s *Store) DiskHangs() bool { return s.pendingWriteAge(monotonic.Now()) >= s.trans.timeouts.Disk }
 
+// LastWriteTime returns how long the last archive write has taken, with its sync.
+func (s *Store) LastWriteTime() time.Duration { return time.Duration(s.lastWrite.Load()) }
+
 // pendingWriteAge returns the age of the oldest pending write of log entries, or 0 if there is none.
 func (s *Store) pendingWriteAge(now time.Time) (longest time.Duration) {
 	for _, begun := range []*time.Time{s.logs.storingSince.Load(), s.fence.unsynced.since.Load()} {

@@ -66,6 +66,7 @@ type Store struct {
 	raft              *raft.Raft
 	trans             *transport
 	journal           *journal
+	lastWrite         atomic.Int64 // the duration of the last archive write
 	logs              *logStore
 	stable            *stableStore
 	snaps             *snapshotStore
@@ -166,7 +167,10 @@ func newStore(cfg Config, seal *sealer) *Store {
 
 	s.metrics = newMetrics(s, cfg.Registerer)
 	s.trans.observeBatch = func(n int) { s.metrics.batches.Observe(float64(n)) }
-	s.journal.observeWrite = func(d time.Duration) { s.metrics.archived.Observe(d.Seconds()) }
+	s.journal.observeWrite = func(d time.Duration) {
+		s.metrics.archived.Observe(d.Seconds())
+		s.lastWrite.Store(int64(d))
+	}
 	return s
 }
 

@@ -22,7 +22,9 @@ import (
 const (
 	daemonUser   = 900 // the daemon's user ID and group ID
 	restartDelay = 30 * time.Second
-	stopTimeout  = 90 * time.Second
+
+	nodeStopTimeout = 11 * time.Minute // the longest stop_wait, and a minute for the rest of the stop
+	hostStopTimeout = 90 * time.Second // for a function host
 )
 
 // daemonDevices are the only devices in the daemon's /dev. It has CAP_DAC_OVERRIDE, so it could open any disk or console
@@ -53,7 +55,7 @@ func runDaemon(ctx context.Context, p profile) error {
 			AmbientCaps: []uintptr{unix.CAP_DAC_OVERRIDE}, // the kernel's interface for quotes is accessible to root only
 		}
 		daemon.Cancel = func() error { return daemon.Process.Signal(unix.SIGTERM) }
-		daemon.WaitDelay = stopTimeout
+		daemon.WaitDelay = p.stopTimeout
 		err := daemon.Run()
 		reapOrphans()
 		return daemon.ProcessState.ExitCode(), err

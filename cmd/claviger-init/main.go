@@ -43,18 +43,21 @@ type profile struct {
 	usesVirtiofs bool   // the data is a shared folder of the host, and not a disk
 	hasInbox     bool   // files from inbox disks are copied into the data folder
 	usesJIT      bool   // the daemon generates machine code at run time
+
+	stopTimeout time.Duration // between SIGTERM and SIGKILL
 }
 
 var nodeCommand = []string{"/usr/bin/clavigerd", "--setup", "/var/lib/clavigerd/node.yaml"}
 
 var profiles = map[string]profile{
-	"node":      {command: nodeCommand, folder: "/var/lib/clavigerd", usesVirtiofs: true},
-	"node-disk": {command: nodeCommand, folder: "/var/lib/clavigerd", hasInbox: true},
+	"node":      {command: nodeCommand, folder: "/var/lib/clavigerd", usesVirtiofs: true, stopTimeout: nodeStopTimeout},
+	"node-disk": {command: nodeCommand, folder: "/var/lib/clavigerd", hasInbox: true, stopTimeout: nodeStopTimeout},
 	"functions": {
-		command:  []string{"/usr/bin/claviger-fn", "--setup", "/var/lib/claviger-fn/fn.yaml"},
-		folder:   "/var/lib/claviger-fn",
-		hasInbox: true,
-		usesJIT:  true,
+		command:     []string{"/usr/bin/claviger-fn", "--setup", "/var/lib/claviger-fn/fn.yaml"},
+		folder:      "/var/lib/claviger-fn",
+		stopTimeout: hostStopTimeout,
+		hasInbox:    true,
+		usesJIT:     true,
 	},
 }
 

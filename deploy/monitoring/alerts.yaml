@@ -190,6 +190,14 @@ groups:
           summary: The join key of {{ $labels.instance }} can reschedule a node {{ $value }} more times
           description: Once the key is used up, a node that restarts on another machine waits for the operators. 0 also means that the key is not in force, or that the node cannot read it. Review its recent use with 'claviger cluster moves', and sign for more.
 
+      - alert: ClavigerFewRestoresLeft
+        expr: claviger_node_restores_left < 57
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster of {{ $labels.instance }} can be restored {{ $value }} more times
+          description: Each restore adds a root, and a cluster can have 256. After that, the loss of a quorum is final. Create a new cluster, and move the workloads' data to it.
+
       - alert: ClavigerReleaseQuota
         expr: claviger_node_release_quota_used / claviger_node_release_quota > 0.5
         for: 5m

@@ -222,6 +222,16 @@ tests:
         eval_time: 55m
         exp_samples: [{labels: '{alertname="ClavigerFewMovesLeft"}', value: 2}]
 
+  - name: a cluster gets its 200th root
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_restores_left{job="claviger", instance="a:7301"}', values: 57x20 56x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="ClavigerFewRestoresLeft"}', value: 1}]
+
   - name: strangers fill the log, until their quota is used up
     interval: 1m
     input_series:

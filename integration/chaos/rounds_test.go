@@ -153,6 +153,10 @@ func (r *runner) runRound(ctx context.Context) error {
 
 // injectRound injects the faults of the current round. The nodes that a wave leaves must release a key on their own.
 func (r *runner) injectRound() error {
+	if r.nemesis.isRebootDue(r.rounds) {
+		r.gaps.beginFault(rebootKind)
+		return r.nemesis.injectReboot()
+	}
 	if !r.nemesis.isWaveDue(r.rounds) {
 		return r.nemesis.injectFaults(func(kind string) {
 			if r.nemesis.wild {

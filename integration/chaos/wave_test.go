@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -12,13 +13,17 @@ import (
 	"github.com/claviger/claviger/integration/internal/workloadtest"
 )
 
-// This file has the maintenance wave, in which a majority of the nodes stops. It is the only fault of its round, because a node
-// that is cut off cannot give up its vote, and the cluster would then be lost.
+// This file has the maintenance wave, in which a majority of the nodes stops, and the reboot of all nodes. Each is the only fault of
+// its round, because a node that is cut off cannot give up its vote, and the cluster would then be lost.
 
 const (
 	waveKind     = "wave"
 	wavePeriod   = 6                // in rounds; the first round is a wave
 	waveStopTime = 30 * time.Second // until a stopping node is killed
+
+	rebootKind     = "reboot"
+	rebootRound    = 4               // of each wavePeriod
+	rebootStopTime = 2 * time.Minute // longer than a node's wait for its successor
 )
 
 // waveCounts shows what the waves of a run have reached.
@@ -33,6 +38,38 @@ func (n *nemesis) isWaveDue(round int) bool {
 		return false
 	}
 	return round%wavePeriod == 1 || len(n.only) == 1
+}
+
+// isRebootDue is like isWaveDue, for a reboot of all nodes.
+func (n *nemesis) isRebootDue(round int) bool {
+	if n.only != nil && !slices.Contains(n.only, rebootKind) {
+		return false
+	}
+	return round%wavePeriod == rebootRound || len(n.only) == 1
+}
+
+// injectReboot stops all nodes within two seconds, and starts each again up to three seconds after it has exited.
+func (n *nemesis) injectReboot() error {
+	n.victims = slices.Clone(n.cluster.slots)
+	n.wild = false
+	n.injected = []string{rebootKind}
+	n.counts[rebootKind]++
+
+	dueToStart := make(chan *clusterSlot, len(n.victims))
+	for _, slot := range n.victims {
+		delay := time.Duration(n.rand.IntN(2000)) * time.Millisecond
+		away := time.Duration(n.rand.IntN(3000)) * time.Millisecond
+		time.AfterFunc(delay, func() {
+			slot.home.stopNode(rebootStopTime)
+			time.AfterFunc(away, func() { dueToStart <- slot })
+		})
+	}
+	var errs []error
+	for range n.victims {
+		slot := <-dueToStart
+		errs = append(errs, slot.home.pruneDisk(), slot.home.startNode())
+	}
+	return errors.Join(errs...)
 }
 
 // injectWave stops a majority of the nodes in the same instant. Sometimes one of them has crashed before. healAll restarts them.

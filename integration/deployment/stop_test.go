@@ -15,7 +15,7 @@ var (
 
 // A node that is killed or cut off before it has given up its vote counts as crashed. Systemd stops units in the reverse of their order.
 func TestUnitsLetANodeGiveUpItsVote(t *testing.T) {
-	const wantSeconds = 90 // as deploy/README.md promises
+	const wantSeconds = 660 // as deploy/README.md promises
 	for _, name := range []string{
 		"deploy/systemd/clavigerd.service", "deploy/systemd/clavigerd-once@.service",
 		"deploy/ego/clavigerd/clavigerd.service", "deploy/tdx/claviger-vm@.service",

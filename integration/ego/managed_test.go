@@ -38,6 +38,7 @@ func testManagedCluster(t *testing.T) {
 		t.Error("after its restart, node b returns a different key")
 	}
 	s.playMaintenanceWave(nodes, key)
+	s.playRebootOfAll(nodes, map[string]string{"a": "spare-a", "b": "spare-b", "c": "c"}, key)
 	if log := s.runClusterCommand("logs", "a"); !strings.Contains(log, "msg=ready") {
 		t.Errorf("the log of node a lacks msg=ready:\n%s", log)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-var lifecycleParts = flag.String("walk.parts", "power,wave,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the bootstrap")
+var lifecycleParts = flag.String("walk.parts", "power,wave,reboot,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the bootstrap")
 
 var slots = []string{"a", "b", "c"}
 
@@ -43,6 +43,7 @@ func TestImagesFromBootstrapToRestore(t *testing.T) {
 	w.runTimed("bootstrap", w.bootstrapCluster)
 	part("power", w.losePower)
 	part("wave", w.playMaintenanceWave)
+	part("reboot", w.playRebootOfAll)
 	part("guest", func() {
 		w.guest = prepareGuest(w.site)
 		w.guest.firstBoots()

@@ -40,3 +40,36 @@ func (w *lifecycle) playMaintenanceWave() {
 		w.t.Fatal("want 'cluster moves' to list two moves")
 	}
 }
+
+// playRebootOfAll presses the power buttons of all nodes at once, and boots each again when it is off. The last must stay on until
+// another has taken over. No request fails, and nobody signs.
+func (w *lifecycle) playRebootOfAll() {
+	requests := w.startScript(fmt.Sprintf(steadyRequests, w.key))
+	requests.waitFor(`(?m)^1$`) // the first has succeeded
+
+	pressed := time.Now()
+	off := make(chan string, len(w.nodes))
+	for slot, node := range w.nodes {
+		node.runInMonitor("system_powerdown")
+		go func() {
+			<-node.Done()
+			off <- slot
+		}()
+	}
+	for range len(w.nodes) {
+		select {
+		case slot := <-off:
+			w.nodes[slot].waitFor(`clavigerd has stopped, with exit code 0`)
+			w.addToTranscript("# kds-%s is off after %v", slot, time.Since(pressed).Round(100*time.Millisecond))
+			w.bootAgain(slot)
+		case <-time.After(5 * time.Minute):
+			w.t.Fatal("a node ignores the power button")
+		}
+	}
+	for _, node := range w.nodes {
+		node.awaitState("ready", nodeIsReady)
+	}
+	w.endSteadyRequests(requests)
+	w.checkCluster()
+	w.checkKey()
+}

@@ -6,7 +6,10 @@ import (
 	"os"
 	"os/signal"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // Notice is the message to show while a process is still finishing its work after an interrupt.
@@ -30,11 +33,46 @@ func Context(onSlowStop func(), signals ...os.Signal) (context.Context, context.
 	ctx, cancel := signal.NotifyContext(context.Background(), signals...)
 	watching, stop := context.WithCancel(context.Background())
 	go watchInterrupts(watching, interrupts, onSlowStop, func() { os.Exit(exitCode) })
-	return ctx, func() {
+	repeated, markRepeated := context.WithCancel(context.Background())
+	stopAwaiting := context.AfterFunc(ctx, func() { awaitRepetition(watching, markRepeated) })
+	return WithRepetition(ctx, repeated), func() {
+		stopAwaiting()
 		stop()
 		signal.Stop(interrupts)
 		cancel()
 	}
+}
+
+// awaitRepetition calls mark if SIGTERM arrives after the grace period, and before ctx ends.
+func awaitRepetition(ctx context.Context, mark func()) {
+	if pause.For(ctx, gracePeriod) != nil {
+		return
+	}
+	terminations := make(chan os.Signal, 1)
+	signal.Notify(terminations, syscall.SIGTERM)
+	defer signal.Stop(terminations)
+	select {
+	case <-ctx.Done():
+	case <-terminations:
+		mark()
+	}
+}
+
+type repetitionKey struct{}
+
+// WithRepetition returns a copy of ctx for which the end of repeated counts as a second request to stop.
+func WithRepetition(ctx, repeated context.Context) context.Context {
+	return context.WithValue(ctx, repetitionKey{}, repeated)
+}
+
+// AfterRepetition calls f once the request that has ended ctx is repeated. For a result of [Context], that is a further SIGTERM.
+// It is for a long wait that a person may cut short.
+func AfterRepetition(ctx context.Context, f func()) (stop func() bool) {
+	repeated, ok := ctx.Value(repetitionKey{}).(context.Context)
+	if !ok {
+		repeated = context.Background()
+	}
+	return context.AfterFunc(repeated, f)
 }
 
 // Hold suspends that behaviour: interrupts that arrive before release is called lead neither to onSlowStop nor to an exit. It is

@@ -212,8 +212,7 @@ type HoldReply struct {
 	Stamp HoldStamp `json:"stamp,omitzero" since:"15"`
 	Loss  Loss      `json:"loss,omitzero" since:"15"` // set if a program has no hold, and a recovery may have lost it
 
-	// These fields are set only in the reply to a poll; see PollHolder.
-	Changes Changes `json:"changes,omitzero" since:"15"`
+	Changes Changes `json:"changes,omitzero" since:"15"`  // set only in the reply to a poll; see PollHolder
 	Members string  `json:"members,omitempty" since:"15"` // the API addresses of the members, separated by spaces
 }
 

@@ -8,8 +8,9 @@ import (
 
 // NodeReport describes one node for its operators. It is unverified. The report is public, so it names no client.
 type NodeReport struct {
-	Disk         string           `json:"disk,omitempty" since:"10"` // DiskFull, DiskHangs or DiskFailed; empty while it works
-	Certificates []CertificateEnd `json:"certificates,omitempty" since:"10"`
+	Disk            string           `json:"disk,omitempty" since:"10"`          // DiskFull, DiskHangs or DiskFailed; empty while it works
+	SlowWriteMillis uint64           `json:"slow_write_ms,omitempty" since:"20"` // the duration of its last write to disk, if that was unusually long
+	Certificates    []CertificateEnd `json:"certificates,omitempty" since:"10"`
 
 	// These fields count the clients that reached their own quota in the last 15 minutes, and so were refused keys or other
 	// writes to the cluster's state (new rollback registers and holds). The counts stop at MaxAtQuota.

@@ -44,6 +44,8 @@ var (
 		"Bytes used by the stored secrets of all teams.", nil, nil)
 	secretBytesLimitDesc = prometheus.NewDesc("claviger_node_secret_bytes_limit",
 		"Maximum bytes for the stored secrets of all teams.", nil, nil)
+	restoresLeftDesc = prometheus.NewDesc("claviger_node_restores_left",
+		"How many more times the cluster can be restored. Each restore adds a root, and their number is limited.", nil, nil)
 	knownLevelDesc = prometheus.NewDesc("claviger_node_known_feature_level",
 		"Highest feature level that this build knows.", nil, nil)
 )
@@ -52,7 +54,7 @@ var (
 func (f *clusterMetrics) Describe(out chan<- *prometheus.Desc) {
 	all := []*prometheus.Desc{
 		memberAnswersDesc, registersDesc, registersLimitDesc, releaseQuotaDesc, releaseQuotaUsedDesc, secretBytesDesc,
-		secretBytesLimitDesc, knownLevelDesc, forecastMachinesDesc, forecastRefusedDesc, forecastTimeDesc, votersDesc,
+		secretBytesLimitDesc, knownLevelDesc, forecastMachinesDesc, forecastRefusedDesc, forecastTimeDesc, votersDesc, restoresLeftDesc,
 	}
 	for _, d := range all {
 		out <- d
@@ -89,6 +91,7 @@ func (f *clusterMetrics) Collect(out chan<- prometheus.Metric) {
 		gauge(registersDesc, float64(u.Registers), owner)
 		gauge(registersLimitDesc, float64(u.Limit), owner)
 	}
+	gauge(restoresLeftDesc, float64(state.RestoresLeft(machine.View().Generation)))
 	used, limit := machine.SecretBytes()
 	gauge(secretBytesDesc, float64(used))
 	gauge(secretBytesLimitDesc, float64(limit))

@@ -106,6 +106,11 @@ type Config struct {
 	// ClassicalClientsUnsafe serves clients that offer no hybrid post-quantum key exchange. Channels between nodes always need one.
 	ClassicalClientsUnsafe bool
 
+	// StopWait is how long a graceful stop is delayed while the quorum needs this node and no other node stays. If another node
+	// returns in that time, it takes over, so all nodes can be restarted at once. Zero means no wait; clavigerd's default is a
+	// minute. It applies only with the operators' setting api.LeaveOnStop. See also Node.EndStopWait.
+	StopWait time.Duration
+
 	Limits   Limits
 	Timeouts raftstore.Timeouts
 	// Clock is the host's clock; nil means time.Now. Decisions use this clock or the cluster's time floor, whichever is later.

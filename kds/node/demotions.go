@@ -33,7 +33,8 @@ type demotions struct {
 	departure  *departure
 	admissions *admissions
 	stopping   *stoppingBoots
-	wakeup     wakeup // a boot has announced its stop
+	wait       *successorWait // of this node's own stop
+	wakeup     wakeup         // a boot has announced its stop
 	configLock contextLock
 	log        *slog.Logger
 }
@@ -107,7 +108,7 @@ func (d *demotions) demoteAll(ctx context.Context) error {
 	defer cancel()
 	for d.mayDemote() {
 		members := d.replica.members()
-		at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.Voter && d.stopping.has(m.ID) })
+		at := slices.IndexFunc(members, func(m raftstore.Member) bool { return m.Voter && m.ID != d.replica.id && d.stopping.has(m.ID) })
 		if at < 0 {
 			return nil
 		}
@@ -118,9 +119,11 @@ func (d *demotions) demoteAll(ctx context.Context) error {
 	return nil
 }
 
-// mayDemote reports whether this node leads and will stay, so that a voter remains.
+// mayDemote reports whether this node leads and will stay, so that a voter remains. A stopping leader stays while it waits for a
+// successor. It lets the other stopping nodes go, because they cannot return before they have stopped.
 func (d *demotions) mayDemote() bool {
-	if !d.replica.isLeader() || d.stopping.has(d.replica.id) || d.departure.reasonToLeave() != nil {
+	isAboutToStop := d.stopping.has(d.replica.id) && d.wait.isOver()
+	if !d.replica.isLeader() || isAboutToStop || d.departure.reasonToLeave() != nil {
 		return false
 	}
 	return d.replica.view().LeaveOnStop
@@ -134,7 +137,7 @@ func (d *demotions) demoteOne(ctx context.Context, stopping raftstore.ServerID) 
 		return err
 	}
 	members, index := s.Members()
-	if !isVoter(members, stopping) || stopping == d.replica.id { // both may have changed meanwhile
+	if !isVoter(members, stopping) { // that may have changed meanwhile
 		return nil
 	}
 	voters := slices.DeleteFunc(members, func(m raftstore.Member) bool { return !m.Voter })

@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -90,6 +91,7 @@ func (s *migrationSite) configOf(v *migratingVM) Config {
 	cfg.PeerListen, cfg.APIListen = v.actual.peer, v.actual.api
 	cfg.PeerAdvertise, cfg.APIAdvertise = v.listed.peer, v.listed.api
 	cfg.JoinKey = func() (ed25519.PrivateKey, error) { return testJoinKey, nil }
+	cfg.StopWait = testStopWait
 	cfg.Join = nil
 	for _, other := range s.vms {
 		if other != v {
@@ -103,6 +105,27 @@ func (s *migrationSite) configOf(v *migratingVM) Config {
 func (s *migrationSite) stopVMs(slots ...string) {
 	s.stopAtOnce(s.takeNodes(slots)...)
 	s.noteService(s.workload)
+}
+
+// rebootVMs stops the nodes in the same instant. Each returns on a new machine, half a minute after it has stopped.
+func (s *migrationSite) rebootVMs(slots ...string) {
+	var all sync.WaitGroup
+	for i, n := range s.takeNodes(slots) {
+		v := s.vm(slots[i])
+		next := s.launchEnclave("machine-new-"+v.slot, nodeImage)
+		all.Go(func() {
+			n.stop()
+			<-n.done
+			v.machine.Store(next)
+			time.Sleep(30 * time.Second)
+			v.node = s.runNewNode(s.configOf(v))
+		})
+	}
+	s.nodes = nil
+	time.Sleep(15 * time.Second)
+	s.noteService(s.workload)
+	all.Wait()
+	s.settle()
 }
 
 func (s *migrationSite) crashVMs(slots ...string) {

@@ -2,12 +2,15 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
 )
 
 const migrationGuide = "../../docs/how-to/vm-migration.md"
@@ -88,7 +91,32 @@ var migrationEvents = map[string]migrationEvent{
 		s.startVMs("a:a", "b:b", "c:c")
 		s.restore(s.recoveryFromDisks(s.down))
 	}},
-	"All nodes stop cleanly": {run: func(s *migrationSite) {
+	"All nodes reboot or restart at once, and one is back within `stop_wait`": {run: func(s *migrationSite) {
+		s.rebootVMs("a", "b", "c")
+	}},
+	"Two nodes stop cleanly while the third stalls, for less than `stop_wait`": {run: func(s *migrationSite) {
+		s.net.isolateNodes(s.vm("c").node)
+		time.AfterFunc(2*leaveTimeout, s.net.healPartition)
+		s.stopVMs("a", "b")
+		s.startVMs("a:new-a", "b:new-b")
+	}},
+	"One node has stopped cleanly, and another then crashes and loses its disk": {run: func(s *migrationSite) {
+		s.stopVMs("a")
+		s.crashVMs("b")
+		s.startVMs("a:new-a", "b:new-b")
+		survivor := s.vm("c").node
+		r := s.fromSurvivors(s.down[:1], []*runningNode{survivor}, nil)
+		approve := r.Approve
+		r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
+			if voters := report.LastVoters(); len(voters) != 2 || !slices.Contains(voters, api.ID(s.down[1].ServerID())) {
+				s.t.Errorf("the last voters are %v, want the survivor and the lost node, so that the restore reports a loss", voters)
+			}
+			return approve(ctx, report, refused)
+		}
+		s.restore(r)
+		s.startVMs("c:c")
+	}},
+	"All nodes stop cleanly, and stay off for longer than `stop_wait`": {run: func(s *migrationSite) {
 		s.stopVMs("a", "b", "c")
 		s.startVMs("a:a", "b:b", "c:c")
 		s.restore(s.recoveryFromDisks(s.down))

@@ -274,7 +274,14 @@ func (n *Node) assembleBootParts(fence *recoveryFence, stopping *stoppingBoots) 
 		tune:         n.tune,
 		log:          n.log,
 	}
-	n.ownVote = &ownVote{replica: n.replica, peers: n.peers, checks: n.gate.checks, stopping: stopping, log: n.log}
+	n.ownVote = &ownVote{
+		replica:  n.replica,
+		peers:    n.peers,
+		checks:   n.gate.checks,
+		stopping: stopping,
+		wait:     newSuccessorWait(n.cfg.StopWait),
+		log:      n.log,
+	}
 	n.departure = &departure{
 		replica:  n.replica,
 		checks:   n.gate.checks,
@@ -315,6 +322,7 @@ func (n *Node) assembleLeaderParts(fence *recoveryFence, stopping *stoppingBoots
 		log:          n.log,
 	}
 	n.demotions = &demotions{
+		wait:       n.ownVote.wait,
 		life:       n.life,
 		replica:    n.replica,
 		peers:      n.peers,

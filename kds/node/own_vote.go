@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,15 +13,20 @@ import (
 )
 
 const (
-	// leaveTimeout is how long a stopping node waits for its demotion, and how long the leader works on it.
+	// leaveTimeout is how long a stopping node waits for its demotion once its wait for a successor is over. It is also how long
+	// the leader works on that demotion after each notice.
 	leaveTimeout = 10 * time.Second
 	leavePoll    = 20 * time.Millisecond
 
-	noticePause  = 250 * time.Millisecond // between two attempts to tell a member of the stop
-	reclaimPause = time.Second            // between two requests of a demoted node for its vote
+	noticePause    = 250 * time.Millisecond // between two attempts to tell a member of the stop
+	noticeInterval = leaveTimeout / 2       // between two notices that arrive
+	reclaimPause   = time.Second            // between two requests of a demoted node for its vote
 )
 
-var errNobodyStays = errors.New("no other node answers and continues to run")
+var (
+	errNobodyStays = errors.New("no other node answers and continues to run")
+	errNotDemoted  = errors.New("the other nodes have not taken over in time")
+)
 
 // ownVote gives up the vote of this boot (this run of the node) at a clean stop. A stopped boot never votes again, so its
 // vote would only raise the quorum. ownVote also reclaims a vote that the leader has taken while this boot was unreachable.
@@ -30,38 +36,49 @@ type ownVote struct {
 	peers    *peers
 	checks   *memberChecks
 	stopping *stoppingBoots
+	wait     *successorWait
 	log      *slog.Logger
 }
 
-// giveUp returns when this boot has no vote any more, when no other member would continue, or after leaveTimeout. It does
-// nothing unless the operators' setting api.LeaveOnStop is enabled.
-func (v *ownVote) giveUp(ctx context.Context) {
+// giveUp returns when this boot has no vote any more, or when it has waited for that in vain. It does nothing unless the
+// operators' setting api.LeaveOnStop is enabled. It reports whether it has found no other node that could take over.
+func (v *ownVote) giveUp(ctx context.Context) (wasAlone bool) {
 	s := v.replica.store.Load()
 	view := v.replica.view()
 	if s == nil || isClosed(s.Done()) || view.Ended || !view.LeaveOnStop {
-		return
+		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if len(view.Members) < 2 { // no other slot has a node that could return
+		v.wait.end()
+	}
+	isFirstCall := !v.stopping.has(v.replica.id)
+	v.wait.begin()
 	v.stopping.add(v.replica.id)
 
-	switch err := v.awaitDemotion(ctx); {
+	err := v.awaitDemotion(ctx)
+	wasAlone = errors.Is(err, errNobodyStays)
+	switch {
 	case !v.replica.isVoter():
 		v.log.Info("this node stops without a vote")
-	case errors.Is(err, errNobodyStays):
+	case !wasAlone:
+		v.log.Warn("this node stops without giving up its vote, so it counts as crashed until it returns. Keep its disk", "reason", err)
+	case isFirstCall:
 		v.log.Warn("all other nodes are stopping or do not answer, so the cluster may need a restore. " +
 			"Keep this node's disk, because it may have the only copy of the latest writes")
-	default:
-		v.log.Warn("this node stops without giving up its vote, so it counts as crashed until it returns. Keep its disk", "reason", err)
 	}
+	return wasAlone
 }
 
 // awaitDemotion tells every member that this boot is stopping, because any of them may be the next leader. It then waits
 // until the leader has demoted this boot.
 func (v *ownVote) awaitDemotion(ctx context.Context) error {
+	ctx, cancel := v.wait.withDeadlineAfter(ctx, leaveTimeout, errNotDemoted)
+	defer cancel()
 	s := v.replica.store.Load()
 	notices := map[raftstore.ServerID]*notice{}
-	for {
+	for !isClosed(s.Done()) && !v.replica.view().Ended {
 		staying, allTried := v.tellMembers(ctx, notices)
 		// A leader that has the notice promotes this boot no more. After a read, this boot knows of all earlier promotions.
 		leader, _, _ := s.Leader()
@@ -69,13 +86,19 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 			return nil
 		}
 		if allTried && len(staying) == 0 && !v.hearsStayingMember() {
-			return errNobodyStays
+			if v.wait.isOver() {
+				return errNobodyStays
+			}
+			if v.replica.isVoter() {
+				v.wait.explain(v.log)
+			}
 		}
 		v.handOverTo(ctx, staying)
-		if err := pause.For(ctx, leavePoll); err != nil {
-			return err
+		if pause.For(ctx, leavePoll) != nil {
+			return context.Cause(ctx)
 		}
 	}
+	return raftstore.ErrStopped
 }
 
 // tellMembers starts a notice for each member that has none yet. It returns the members that have received theirs and are
@@ -83,19 +106,22 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 func (v *ownVote) tellMembers(ctx context.Context, notices map[raftstore.ServerID]*notice) (staying []raftstore.Member, allTried bool) {
 	allTried = true
 	for _, m := range v.replica.members() {
-		isStopping := v.stopping.has(m.ID)
-		if m.ID == v.replica.id || (isStopping && !m.Voter) {
+		if !v.needsNotice(m) {
 			continue
 		}
 		if notices[m.ID] == nil {
 			notices[m.ID] = v.startNotice(ctx, m)
 		}
 		allTried = allTried && isClosed(notices[m.ID].tried)
-		if notices[m.ID].hasArrived() && !isStopping {
+		if notices[m.ID].hasArrived() && !v.stopping.has(m.ID) {
 			staying = append(staying, m)
 		}
 	}
 	return staying, allTried
+}
+
+func (v *ownVote) needsNotice(m raftstore.Member) bool {
+	return m.ID != v.replica.id && (m.Voter || !v.stopping.has(m.ID))
 }
 
 // hearsStayingMember reports whether Raft has contact with a member that is not stopping. New connections to it may fail
@@ -134,18 +160,24 @@ type notice struct {
 
 func (n *notice) hasArrived() bool { return n != nil && n.arrived.Load() }
 
-// startNotice repeats the notice in the background, until it has arrived or ctx ends.
+// startNotice repeats the notice in the background, until ctx ends or the member no longer needs it. The repetition keeps a leader
+// working on the demotion, and shows whether the member still runs.
 func (v *ownVote) startNotice(ctx context.Context, to raftstore.Member) *notice {
 	n := &notice{tried: make(chan struct{})}
-	send := func() {
+	send := func() (untilNext time.Duration) {
 		err := v.peers.askAboutVote(ctx, to.ID, to.Address, voteRequest{Action: actionStop})
 		n.arrived.Store(err == nil)
+		if err != nil {
+			return noticePause
+		}
+		return noticeInterval
 	}
+	isNeeded := func(m raftstore.Member) bool { return m.ID == to.ID && v.needsNotice(m) }
 	go func() {
-		send()
+		untilNext := send()
 		close(n.tried)
-		for !n.hasArrived() && pause.For(ctx, noticePause) == nil {
-			send()
+		for pause.For(ctx, untilNext) == nil && slices.ContainsFunc(v.replica.members(), isNeeded) {
+			untilNext = send()
 		}
 	}()
 	return n

@@ -68,6 +68,9 @@ func (n *Node) checkReadiness(context.Context) error {
 	return nil
 }
 
+// slowWrite is the duration from which a write to the archive is reported. It is half of the default election timeout.
+const slowWrite = 500 * time.Millisecond
+
 // reportForOperators returns this node's status. Operators receive it with the description of the cluster, so they need no
 // access to the admin address.
 func (n *Node) reportForOperators() (r api.NodeReport) {
@@ -79,6 +82,9 @@ func (n *Node) reportForOperators() (r api.NodeReport) {
 		r.Disk = api.DiskFull
 	case store.DiskHangs():
 		r.Disk = api.DiskHangs
+	}
+	if took := store.LastWriteTime(); took >= slowWrite {
+		r.SlowWriteMillis = uint64(took.Milliseconds())
 	}
 	r.Waiting = n.admissions.waiting.stillWaiting(n.replica.view(), time.Now())
 	if n.cfg.Certificates != nil {

@@ -45,9 +45,12 @@ func (n *Node) Run(ctx context.Context) error {
 	stopWatchingCtx()
 	n.waitUntilStop(ctx)
 	if ctx.Err() != nil && life.ctx.Err() == nil {
-		n.ownVote.giveUp(life.ctx)
+		wasAlone := n.ownVote.giveUp(life.ctx)
 		n.handOverLeadership()
 		n.servers.drain()
+		if wasAlone { // a node may have joined meanwhile, and cannot be elected while this one has a vote
+			n.ownVote.giveUp(life.ctx)
+		}
 		n.handOverLeadership() // leadership may have come back meanwhile
 		life.cancel(nil)
 	}
@@ -174,6 +177,7 @@ func (n *Node) Close() error {
 func (n *Node) teardown() {
 	defer close(n.life.finished)
 	n.life.cancel(nil)
+	n.ownVote.wait.end()
 	n.servers.running.Wait() // requests in progress still need the store
 	n.listeners.close()
 	n.archiveMaker.close()

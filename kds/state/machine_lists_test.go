@@ -51,3 +51,23 @@ func TestLongestListsFitAStatementASnapshotAndTerms(t *testing.T) {
 		t.Errorf("the terms have lost their lists: %v", err)
 	}
 }
+
+func TestMovesToListedMachinesLastAYear(t *testing.T) {
+	t.Parallel()
+	const weeklyMoves = 3 * 52
+	m := machineWithJoinKey(t, 1)
+	spares := []byte{100, 101}
+	var listed api.MachineList
+	for _, spare := range spares {
+		listed = append(listed, joinEntry("b", 0, spare).PlatformID)
+	}
+	mustOperate(t, m, &api.MachineLists{Nodes: listed})
+	for i := range byte(weeklyMoves) {
+		move := moveEntry(t, m, joinKey, "b", 10+i, spares[i%2])
+		move.Admit.CollateralVersion++ // the list has raised it
+		mustApply(t, m, move)
+	}
+	if v := restoreCopy(t, m).View().Moves; v.Left != 1 || v.Count != weeklyMoves {
+		t.Errorf("%d moves are left after %d, want 1 after %d", v.Left, v.Count, weeklyMoves)
+	}
+}

@@ -102,10 +102,13 @@ func (d *data) checkMachineMove(e *Move) error {
 	return nil
 }
 
-// recordMachineMove uses up one of the machine moves that the join key allows.
+// recordMachineMove uses up one of the machine moves that the join key allows. A move to a listed machine is only recorded, because
+// the operators have signed for that machine.
 func (d *data) recordMachineMove(old, next Member) Moved {
 	record := api.MoveRecord{Slot: next.Slot, Incarnation: next.Incarnation, From: old.PlatformID, To: next.PlatformID}
-	d.machineMoves.Left--
+	if !slices.Contains(d.machineLists.Nodes, api.ID(next.PlatformID)) {
+		d.machineMoves.Left--
+	}
 	d.machineMoves.Count++
 	d.machineMoves.Recent = keepLast(api.MaxMoves, d.machineMoves.Recent, record)
 	return Moved{Member: next, Record: record, Left: d.machineMoves.Left}

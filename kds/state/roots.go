@@ -8,6 +8,9 @@ import (
 // MaxGenerations bounds the root generations of a cluster.
 const MaxGenerations = 256
 
+// RestoresLeft returns how often a cluster can still be recovered, if its newest root has this generation.
+func RestoresLeft(generation uint64) uint64 { return MaxGenerations - min(generation, MaxGenerations) }
+
 // CommitRoots permanently records which root secret belongs to each generation. The state holds only the id of a root, and
 // never the root itself. The id is derived from the root, and reveals nothing about it (kds.Secrets.GenerationIDs).
 // Generation numbers alone cannot distinguish roots, because two recoveries from the same old state use the same number.

@@ -130,6 +130,8 @@ bool no_silent_loss = true;	/* a restore that reports no loss has every committe
 #define GROWN (removed && POP(V[1]) == 4 && HAS(V[1], 4) && lead[1] && commit[1] >= ci[1] && ci[1] > 0)
 #define SETTLED(s) (lead[s] && commit[s] == size[s])
 #define WROTE(s) (SETTLED(s) && WHAT(log[s].e[size[s] - 1]) == WRITE)
+/* Of three stopping voters, the leader has demoted the others, admitted the boot 3, and been demoted by it. */
+#define SUCCEEDED (SETTLED(3) && V[3] == 8 && WHAT(log[3].e[1]) == DEMOTE(1) && WHAT(log[3].e[2]) == DEMOTE(2))
 #define LONE_WRITE (WROTE(0) && V[0] == 1)
 #define FINISHED_BY_NEXT_LEADER (WROTE(1) && V[1] == 2 && log[1].e[1] == 32 + DEMOTE(2) && commit[0] == 0 && size[2] == 1)
 #define VOTES_AGAIN (SETTLED(2) && V[2] == 5 && WHAT(log[2].e[1]) == DEMOTE(2))	/* and even leads */
@@ -137,6 +139,8 @@ bool no_silent_loss = true;	/* a restore that reports no loss has every committe
 /* For -DRESTORED=...: a restore reports no loss with the disks h5, of which h4 is the newest. */
 #define ALL_STOPPED (h5 == VOTERS0 && POP(V[h4]) == 2 && glen < ci[h4])	/* in the middle of a departure */
 #define FROM_LONE_VOTER (WROTE(h4) && POP(V[h4]) == 1)
+#define AFTER_POWER_CUT (odd < NS && POP(V[h4]) == 2 && HAS(V[h4], odd))	/* one of two voters is torn */
+#define FROM_SURVIVOR (odd == h4 && POP(V[h4]) == 1 && WROTE(h4))
 bool unreachable = true;
 
 hidden byte h1, h2, h3, h4, h5, h6, h7, h8;	/* scratch inside one d_step, never state */
@@ -622,8 +626,23 @@ inline recall(l, f)
 	fi
 }
 
+/* The history of the server "odd" is no ordinary disk; NS means that all are. With TORN, its disk has lost the last entry,
+   even an acknowledged one, and looks like a torn write. With SURVIVORS, the server still runs, and is read from memory. */
+hidden byte odd, oddsize;
+#ifdef TORN
+#define TORN_DISKS (odd < NS -> BIT(odd) : 0)
+#define SHOWN(s) (size[s] - 1)
+#else
+#define TORN_DISKS 0
+#ifdef M_SURVIVOR_OMITS_LAST	/* as if it showed only what it has applied */
+#define SHOWN(s) (size[s] - 1)
+#else
+#define SHOWN(s) size[s]	/* rule: a survivor shows its whole log */
+#endif
+#endif
+
 /* A leader replicates its last entry during its own fsync. Until that entry is committed, its disk may lack it. */
-#define SYNCED(s) (lead[s] && commit[s] < size[s] -> size[s] - 1 : size[s])
+#define SYNCED(s) (lead[s] && commit[s] < size[s] && s != odd -> size[s] - 1 : size[s])
 #define SYNCEDTERM(s) TERM(log[s].e[SYNCED(s) - 1])
 #ifdef M_LONGEST_IS_NEWEST
 #define COVERS(n, s) (size[n] >= SYNCED(s))
@@ -634,6 +653,16 @@ inline recall(l, f)
 #define ENOUGH(have, of) (2 * POP(have) >= POP(of))
 #else
 #define ENOUGH(have, of) (2 * POP(have) > POP(of))	/* rule: a majority */
+#endif
+#ifdef M_TORN_COUNTS
+#define WHOLE(have) (have)
+#else
+#define WHOLE(have) (have & ~TORN_DISKS)	/* rule: a torn disk is no part of a majority */
+#endif
+#ifdef M_TORN_LONE_VOTER
+#define POWER_CUT(have, of) (have == of)
+#else
+#define POWER_CUT(have, of) (have == of && POP(of) > 1)	/* rule: unless every voter is there, and another confirms it */
 #endif
 #ifdef LOSSES_ONLY
 #define MATTERS(x) (WHAT(x) == WRITE)
@@ -678,9 +707,9 @@ inline restore()
 			h7++
 		:: else -> break
 		od;
-		h7 = h5 & h6;
+		h7 = h5 & h6; h8 = WHOLE(h7);
 		if
-		:: size[h4] > 0 && ENOUGH(h7, h6) ->
+		:: size[h4] > 0 && (ENOUGH(h8, h6) || POWER_CUT(h7, h6)) ->
 #ifdef RESTORED
 			if
 			:: RESTORED -> unreachable = false; assert(unreachable)
@@ -691,7 +720,7 @@ inline restore()
 			do
 			:: h1 < glen ->
 				if
-				:: MATTERS(G[h1]) && log[h4].e[h1] != G[h1] ->
+				:: MATTERS(G[h1]) && (h1 >= size[h4] || log[h4].e[h1] != G[h1]) ->
 					printf("the disks %d report no loss, but %d lacks entry %d\n", h5, h4, h1 + 1);
 					no_silent_loss = false; assert(no_silent_loss)
 				:: else
@@ -702,6 +731,21 @@ inline restore()
 		:: else
 		fi;
 		h4++
+	:: else -> break
+	od
+}
+
+/* Restores once for each server that can be the odd one. */
+inline restore_with_odd()
+{
+	odd = 0;
+	do
+	:: odd < NS && size[odd] > 1 ->
+		oddsize = size[odd]; size[odd] = SHOWN(odd); configure(odd);
+		restore();
+		size[odd] = oddsize; configure(odd);
+		odd++
+	:: odd < NS && size[odd] <= 1 -> odd++
 	:: else -> break
 	od
 }
@@ -955,7 +999,10 @@ active proctype world()
 		}
 	   }
 #ifndef NO_RESTORE	/* to see what else breaks */
-	:: d_step { restore(); skip }
+	:: d_step { odd = NS; restore(); skip }
+#if defined(TORN) || defined(SURVIVORS)
+	:: d_step { restore_with_odd(); skip }
+#endif
 #endif
 #endif
 

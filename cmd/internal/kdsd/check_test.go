@@ -45,6 +45,10 @@ func TestCheckOfANode(t *testing.T) {
 		{"a join key that is missing", FoundDoomed, good + "join_key: join.key\n" + genesis, "node.yaml:6: join_key: "},
 		{"a join key that is none", FoundDoomed, good + "join_key: node.yaml\n" + genesis, "is not a join key"},
 		{"longer timeouts", FoundDoomed, good + "timeout_scale: 10\n" + genesis, ""},
+		{"no wait at a stop", FoundDoomed, good + "stop_wait: 0\n" + genesis, ""},
+		{"the longest wait", FoundDoomed, good + "stop_wait: 10m\n" + genesis, ""},
+		{"a wait without a unit", FoundDoomed, good + "stop_wait: 90\n" + genesis, "write a duration with its unit"},
+		{"a wait beyond the supervisors' limits", FoundDoomed, good + "stop_wait: 1h\n" + genesis, "up to 10m"},
 		{"too long timeouts", FoundDoomed, good + "timeout_scale: 256\n" + genesis, "timeout_scale 256: write 1 to 10"},
 		{"a recovery from nothing", Recover, good, "recovery section"},
 	} {

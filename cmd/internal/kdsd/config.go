@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/daemon"
@@ -30,6 +31,9 @@ const (
 	fsyncRelaxed = "relaxed"
 
 	maxTimeoutScale = 10
+
+	defaultStopWait = time.Minute
+	maxStopWait     = 10 * time.Minute // the init of the node image and the units in deploy wait a minute longer
 )
 
 // Archive creates the Raft archive of one boot below dir.
@@ -78,6 +82,9 @@ type Config struct {
 	Fsync string `yaml:"fsync"`
 	// TimeoutScale multiplies the replication timeouts by 1 to 10. The default of 1 suits a one-way latency of up to 150 ms.
 	TimeoutScale int `yaml:"timeout_scale"`
+	// StopWait is how long a node that the quorum needs delays its stop, so that another can return and take over. It is a
+	// duration such as 90s or 5m, up to 10m. The default is 1m, and 0 turns the wait off.
+	StopWait string `yaml:"stop_wait"`
 	// ClassicalClientsUnsafe serves clients that offer no hybrid post-quantum key exchange.
 	ClassicalClientsUnsafe bool `yaml:"classical_clients_unsafe"`
 	// Limits bounds disk space and connections.
@@ -175,7 +182,24 @@ func HashConfig(raw []byte) (api.ID, error) {
 	if c.TimeoutScale == 1 {
 		c.TimeoutScale = 0
 	}
+	if wait, err := c.parseStopWait(); err == nil {
+		c.StopWait = ""
+		if wait != defaultStopWait {
+			c.StopWait = wait.String()
+		}
+	}
 	return manage.HashSettings(c), nil
+}
+
+func (c *Config) parseStopWait() (time.Duration, error) {
+	if c.StopWait == "" {
+		return defaultStopWait, nil
+	}
+	wait, err := time.ParseDuration(c.StopWait)
+	if err != nil || wait < 0 || wait > maxStopWait {
+		return 0, fmt.Errorf("%w: stop_wait %q: write a duration with its unit, such as 90s or 5m, up to 10m, or 0", daemon.ErrConfig, c.StopWait)
+	}
+	return wait, nil
 }
 
 // Resolve validates c, fills in defaults, and makes its paths absolute. Relative paths start at dir.
@@ -217,6 +241,9 @@ func (c *Config) Resolve(dir string) error {
 	}
 	if c.TimeoutScale < 0 || c.TimeoutScale > maxTimeoutScale {
 		return daemon.At("timeout_scale", fmt.Errorf("%w: timeout_scale %d: write 1 to %d", daemon.ErrConfig, c.TimeoutScale, maxTimeoutScale))
+	}
+	if _, err := c.parseStopWait(); err != nil {
+		return daemon.At("stop_wait", err)
 	}
 	if err := c.resolvePaths(dir); err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/interrupt"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds"
@@ -50,7 +51,9 @@ type Platform struct {
 
 // nodeConfig returns the part of the node's configuration that does not depend on the mode.
 func (c *Config) nodeConfig(p Platform, log *slog.Logger) node.Config {
+	stopWait, _ := c.parseStopWait() // Resolve has checked it
 	return node.Config{
+		StopWait:               stopWait,
 		TEE:                    p.TEE,
 		Root:                   p.Root,
 		Collateral:             p.Collateral,
@@ -118,8 +121,9 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 		p.onNodeCreated(n)
 	}
 
-	stopPublic := c.servePublic(ctx, n.PublicAPI(), publicCertificate, log)
+	stopPublic := c.servePublic(context.WithoutCancel(ctx), n.PublicAPI(), publicCertificate, log) // also while the node delays its stop
 	defer stopPublic()
+	defer interrupt.AfterRepetition(ctx, n.EndStopWait)()
 	err = n.Run(ctx)
 	if errors.Is(err, node.ErrRehearsed) {
 		if p.onRehearsed != nil {

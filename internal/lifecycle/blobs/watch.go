@@ -26,7 +26,7 @@ func (r *Ring) askAboutHold(ctx context.Context) answer {
 	return a
 }
 
-// poll asks the same as askAboutHold, in the form that costs the cluster least and also lists its members. A node may delay it.
+// poll asks the same as askAboutHold, in the form that costs the cluster least. A node may delay it.
 func (r *Ring) poll(ctx context.Context) answer {
 	a := answer{askedAt: time.Now()}
 	reply, err := r.cfg.Keys.Poll(ctx)

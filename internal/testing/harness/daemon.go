@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/interrupt"
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
@@ -40,6 +41,7 @@ func NewDaemon(t testing.TB, name string) *Daemon {
 func (d *Daemon) Boot(run func(ctx context.Context, log io.Writer) (exitCode int)) {
 	d.Stop()
 	ctx, cancel := context.WithCancel(context.Background())
+	ctx = interrupt.WithRepetition(ctx, ctx) // as after a second signal, a key node does not wait for a successor
 	d.cancel = cancel
 	d.ended = make(chan struct{})
 	d.bootLog = new(processtest.Log)

@@ -112,7 +112,8 @@ func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
 		return cli.Usagef("--key, --with and --out require --by and --allow, or --withdraw")
 	}
 	return f.cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-		moves := v.FromLeader(ctx).Moves
+		current := v.FromLeader(ctx)
+		moves := current.Moves
 		// The conversion only changes the JSON tags.
 		view := struct {
 			Key    api.ID           `json:"key,omitzero"`
@@ -122,7 +123,7 @@ func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
 		}(moves)
 		return s.Print(view, func(w io.Writer) {
 			table := cli.Rows{W: w}
-			clusterstatus.WriteJoinKey(table, moves)
+			clusterstatus.WriteJoinKey(table, &current)
 			for i, r := range moves.Recent {
 				laterMoves := uint64(len(moves.Recent) - 1 - i) // the last record is move number moves.Count
 				number := moves.Count - laterMoves

@@ -65,6 +65,8 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 		{twoNodes + "settings: {timeout_scale: 2}", true},
 		{twoNodes, false},
 		{twoNodes + "settings: {timeout_scale: '1', fsync: always, classical_clients_unsafe: no, limits: {}}", false},
+		{twoNodes + "settings: {stop_wait: 60s}", false},
+		{twoNodes + "settings: {stop_wait: 0}", true},
 		{twoNodes + "settings: {min_node_policy: 2}", true},
 		{twoNodes + "moves: 20", true},
 		{strings.Replace(twoNodes, "kds-a", "new-a", 1), true},

@@ -150,3 +150,46 @@ func TestStatusShowsStoppedNodes(t *testing.T) {
 		}
 	}
 }
+
+func TestMayStopWarnsOfWhatFollows(t *testing.T) {
+	t.Parallel()
+	const usedUp, slowDisk = "the join key is used up", "the disk of c has needed"
+	slowC := func(v *View) { v.Health[2].Node.SlowWriteMillis = 1200 }
+	for name, c := range map[string]struct {
+		nodes  string
+		change func(*View)
+		want   string // empty for no warning
+	}{
+		"moves are left":          {"vvv", func(v *View) { v.Moves = api.Moves{Key: api.ID{1}, Left: 1} }, ""},
+		"no moves are left":       {"vvv", func(v *View) { v.Moves = api.Moves{Key: api.ID{1}} }, usedUp},
+		"no join key":             {"vvv", func(*View) {}, ""},
+		"a slow node is needed":   {"vvv", slowC, slowDisk},
+		"a slow node stays alone": {"lvv", slowC, slowDisk},
+		"a slow node is spare":    {"vvvvv", slowC, ""},
+		"the slow node stops":     {"vvv", func(v *View) { v.Health[1].Node.SlowWriteMillis = 1200 }, ""},
+	} {
+		view := departuresView(c.nodes)
+		view.Members[0].Leader, view.Members[1].Leader = false, true
+		c.change(view)
+		stop, err := MayStop(view, "b", 2)
+		var answer strings.Builder
+		stop.write(&answer)
+		_, warning, _ := strings.Cut(answer.String(), "warning: ")
+		if err != nil || !stop.May || !strings.HasPrefix(warning, c.want) || (c.want == "" && warning != "") {
+			t.Errorf("%s: the answer is %q, %v; want a yes with the warning %q", name, &answer, err, c.want)
+		}
+	}
+}
+
+func TestStatusWarnsOfFewRestores(t *testing.T) {
+	t.Parallel()
+	for generation, want := range map[uint64]string{199: "", 200: "only 56 more times", 255: "only 1 more time,", 256: "CANNOT BE RESTORED AGAIN"} {
+		view := departuresView("vvv")
+		view.Generation = generation
+		var status strings.Builder
+		view.Write(&status)
+		if warns := strings.Contains(status.String(), "limits.md#restores"); warns != (want != "") || !strings.Contains(status.String(), want) {
+			t.Errorf("with %d roots, want the warning %q:\n%s", generation, want, &status)
+		}
+	}
+}

@@ -30,7 +30,8 @@ SIGTERM. A node that has stopped and given up its vote counts as unavailable.
 
 If 'claviger cluster leave-on-stop' is on, --max-unavailable 2 or more also allows a stop that is safe only because the
 node gives up its vote. That stop must be clean. The answer says so, and whether new writes will be on one disk.
-For the last voter, the answer is always no.
+For the last voter, the answer is always no. A yes comes with a warning if the join key is used up, or if the remaining
+quorum needs a node with a slow disk.
 
 The exit code is 0 if the node can be stopped, 1 if it cannot or the cluster is unreachable, and 2 for a usage error.
 
@@ -69,6 +70,9 @@ type Stop struct {
 
 	NeedsCleanStop bool `json:"needs_clean_stop,omitempty"` // the quorum survives only if the node gives up its vote
 	OneDisk        bool `json:"one_disk,omitempty"`         // after the stop, only one node stores new writes
+
+	NeedsTicket bool     `json:"needs_ticket,omitempty"` // the join key is used up, so the node can return only on its own machine
+	SlowDisks   []string `json:"slow_disks,omitempty"`   // the slots of slow nodes that every write will wait for
 }
 
 // stopReason is the machine-readable reason for the decision in a Stop.
@@ -174,6 +178,10 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	needsCleanStop := others.healthy < quorumAtStop
 
 	stop := Stop{Slot: slot, Leads: m.Leader, Away: others.unavailable(), Survives: max(0, others.healthy-quorumAtStop)}
+	stop.NeedsTicket = !c.Moves.Key.IsZero() && c.Moves.Left == 0
+	if slow := c.slowVoters(slot); others.healthy-len(slow) < min(quorum, others.healthy) {
+		stop.SlowDisks = slow
+	}
 	refuse := func(reason stopReason, format string, args ...any) (Stop, error) {
 		stop.Reason = reason
 		stop.Text = fmt.Sprintf(format, args...)
@@ -232,6 +240,16 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 			waitAdvice)
 	}
 	return refuse(stopBehind, "another node is behind%s", waitAdvice)
+}
+
+// slowVoters returns the slots of the other working voters whose last write was slow.
+func (c *View) slowVoters(except string) (slots []string) {
+	for i, m := range c.Members {
+		if h := &c.Health[i]; m.Slot != except && m.Voter && h.Counts() && h.Node.SlowWriteMillis > 0 {
+			slots = append(slots, m.Slot)
+		}
+	}
+	return slots
 }
 
 // otherMembers groups the slots of all members by their condition, except for the member that is to be stopped.
@@ -318,6 +336,14 @@ func (s *Stop) write(w io.Writer) {
 		fmt.Fprintf(w, "yes: %s may be stopped; it is the leader, and transfers leadership on SIGTERM. The others survive the loss of %d\n", s.Slot, s.Survives)
 	default:
 		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", s.Slot, s.Survives)
+	}
+	if s.May && s.NeedsTicket {
+		fmt.Fprintf(w, "warning: the join key is used up. If %s returns on another machine, it waits until the operators "+
+			"sign 'claviger cluster apply --new-join-key'\n", s.Slot)
+	}
+	if s.May && len(s.SlowDisks) > 0 {
+		fmt.Fprintf(w, "warning: the disk of %s has needed over half a second for its last write. After the stop, every write waits for it, "+
+			"and a handover may fail\n", strings.Join(s.SlowDisks, ", "))
 	}
 }
 

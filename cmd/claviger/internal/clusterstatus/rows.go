@@ -6,6 +6,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -74,17 +75,37 @@ func WriteLeaveOnStop(table cli.Rows, enabled bool) {
 const FewMoves = 5
 
 // WriteJoinKey prints the join key and its remaining moves, with a warning if few are left.
-func WriteJoinKey(table cli.Rows, m api.Moves) {
+func WriteJoinKey(table cli.Rows, c *api.Cluster) {
+	m := c.Moves
 	switch {
 	case m.Key.IsZero():
 		table.Add("join key", "none, so a node on another machine needs a ticket. Moves so far: %d", m.Count)
 		return
 	case m.Left == 0:
 		table.Add("join key", "%s IS USED UP, so a node on another machine needs a ticket. Moves so far: %d", m.Key, m.Count)
+	case c.Machines.Nodes > 0:
+		table.Add("join key", "%s. Moves to listed machines are not limited. So far: %d", m.Key, m.Count)
+		return
 	default:
 		table.Add("join key", "%s. Moves left: %d, so far: %d", m.Key, m.Left, m.Count)
 	}
 	if m.Left < FewMoves {
 		table.Add("", "ALLOW MORE MOVES: check the last ones with 'claviger cluster moves', then sign with --by and --allow")
 	}
+}
+
+// FewRestores is the number of remaining restores below which commands warn, as the monitoring alert does.
+const FewRestores = 57
+
+// WarnOfFewRestores returns a warning if a cluster whose newest root has this generation can be restored only a few more times.
+// Each restore adds a root, and none is ever dropped.
+func WarnOfFewRestores(generation uint64) string {
+	const advice = "Create a new cluster, and move the workloads' data to it; see docs/reference/limits.md#restores"
+	switch left := state.RestoresLeft(generation); {
+	case left == 0:
+		return fmt.Sprintf("THIS CLUSTER CANNOT BE RESTORED AGAIN, because it has %d roots. %s", generation, advice)
+	case left < FewRestores:
+		return fmt.Sprintf("this cluster can be restored only %s, because each restore adds a root. %s", cli.Count(left, "more time"), advice)
+	}
+	return ""
 }

@@ -340,6 +340,9 @@ func (c *View) Write(w io.Writer) {
 	if n := len(c.GenerationIDs); n > 0 {
 		table.Add("", "the root has id %s", c.GenerationIDs[n-1])
 	}
+	if warning := WarnOfFewRestores(c.Generation); warning != "" {
+		table.Add("", "%s", warning)
+	}
 	table.Add("operators", "%s so far", cli.Count(c.AdminSequence, "statement"))
 	table.Add("node policy", "version %d", c.NodePolicy)
 	for _, text := range c.NodePolicyNow {
@@ -349,7 +352,7 @@ func (c *View) Write(w io.Writer) {
 	WriteNextPolicy(table, c.NodePolicyNow, c.NextNodePolicy)
 	WriteAWS(table, c.AWS)
 	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {
-		WriteJoinKey(table, c.Moves)
+		WriteJoinKey(table, &c.Cluster)
 	}
 	table.Add("log", "%s, head %s", cli.Count(c.LogSize, "key release"), c.LogRoot)
 	for _, u := range c.ReleaseUse {

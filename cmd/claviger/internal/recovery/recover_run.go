@@ -336,8 +336,8 @@ func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*cluster.FolderNo
 			return err
 		}
 	}
-	if r.rehearse {
-		return nil
+	if err := r.checkRestoresLeft(); err != nil || r.rehearse {
+		return err
 	}
 	for _, n := range r.Nodes {
 		if err := r.uploadSetAside(ctx, n); err != nil {

@@ -37,6 +37,7 @@ type restorer struct {
 	source, bundle       string
 	abandonRoot          uint64
 	acceptLostEntries    bool
+	stopAtLoss           bool
 
 	apply    ApplyFunc
 	file     *clusterfile.File
@@ -114,6 +115,7 @@ func (r *restorer) registerFlags(cmd *cobra.Command) {
 	flags.BoolVar(&r.withShares, "with-shares", false, "ask for shares although a node still runs")
 	flags.StringVar(&r.source, "source", "", "`server` whose history to continue: its slot or server id; default the newest")
 	flags.BoolVar(&r.acceptLostEntries, "accept-lost-entries", false, "treat the nodes' disks as outdated, because they are backup copies")
+	flags.BoolVar(&r.stopAtLoss, "stop-at-loss", false, "fail instead of signing if entries may be lost; for a script that passes --yes")
 	flags.Uint64Var(&r.abandonRoot, "abandon-root", 0, abandonRootHelp)
 	flags.StringArrayVar(&r.journals, "journal", nil, "`file` with another signer's journal, which may reveal lost entries; may be repeated")
 	flags.StringArrayVar(&r.receipts, "receipt", nil, "`file` with a key release receipt that the history must include; may be repeated")
@@ -135,7 +137,7 @@ func (r *restorer) checkFlags(cmd *cobra.Command) error {
 		return cli.Usagef("--rehearse needs a SNAPSHOT, and --on with the address of a spare machine")
 	}
 	return cli.Unused(cmd, "with --rehearse: it reads only the snapshot, and signs nothing",
-		"without", "survivor", "with-shares", "source", "accept-lost-entries", "abandon-root", "journal", "receipt")
+		"without", "survivor", "with-shares", "source", "accept-lost-entries", "stop-at-loss", "abandon-root", "journal", "receipt")
 }
 
 // openFolder opens the cluster folder. If the operators have lost it, openFolder first recreates it from the snapshot.

@@ -42,6 +42,10 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	if err := st.checkAbandonedRoot(r.Streams, st.verified, st.view.Statement, r.commandToStartAgain()); err != nil {
 		return err
 	}
+	if r.stopAtLoss && st.view.Loss != "" {
+		return fmt.Errorf("nothing was signed, because entries may be lost: %s.\n"+
+			"Bring the missing disks, and repeat this command with --again. To accept the loss, repeat it without --stop-at-loss", st.view.Loss)
+	}
 	if len(r.operatorKeys) == 0 {
 		return r.awaitOperators("approvals", "Nothing was signed.")
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/frame"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // Findings describe the histories (logs of old servers) that the recovering enclave has read. They never prove that no
@@ -82,6 +83,9 @@ func (r *recovery) checkMayBeSource(h *History) error {
 	}
 	if err := r.roots.checkHasRootsOf(h); err != nil {
 		return err
+	}
+	if generation := r.roots.generationFor(h); state.RestoresLeft(generation) == 0 {
+		return fmt.Errorf("%w: it has %d roots, which is the limit, and each recovery adds one", ErrRefused, generation)
 	}
 	if version := h.Outcome.Source.NodePolicy; version < r.MinNodePolicy {
 		err := fmt.Errorf("%w: its node policy is version %d, and the operators have seen version %d", ErrRefused, version, r.MinNodePolicy)
