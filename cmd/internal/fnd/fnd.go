@@ -96,7 +96,7 @@ type Service struct {
 	log         *slog.Logger
 	table       *postgres.Table // nil if the stores are in files
 	constraints *runtimeConstraints
-	closed      atomic.Bool // the last answer of the cluster has said that the runtime's policy is closed
+	closed      *atomic.Bool // the cluster's last answer has said that the runtime's policy is closed; copies of the service share it
 }
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
@@ -118,7 +118,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return nil, err
 	}
 
-	s := &Service{registry: p.registry, origins: p.CORS, log: p.Log}
+	s := &Service{registry: p.registry, origins: p.CORS, log: p.Log, closed: new(atomic.Bool)}
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
