@@ -97,18 +97,12 @@ func TestSecondSignalEndsTheWaitForASuccessor(t *testing.T) {
 	terminateTogether(t, c.Nodes["a"])
 
 	began := time.Now()
-	signals := time.NewTicker(100 * time.Millisecond) // those of the first half second count as one
-	defer signals.Stop()
-	for running := true; running; {
-		_ = last.Cmd.Process.Signal(syscall.SIGTERM) // fails once the process has ended
-		select {
-		case <-signals.C:
-		case <-last.Done():
-			running = false
-		}
+	if err := last.Cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
 	}
-	if err := last.Wait(); err != nil || !last.Says("To end the wait, send the signal again") || !last.Says("Keep this node's disk") {
-		t.Errorf("the last node has ended with %v, want an explained wait and a clean exit:\n%s", err, last.Tail())
+	harness.Await(t, last, "To end the wait, send the signal again")
+	if code := last.Stop(t); code != 0 || !last.Says("the quorum needs it") || !last.Says("Keep this node's disk") {
+		t.Errorf("the last node has ended with exit code %d, want an explained wait and a clean exit:\n%s", code, last.Tail())
 	}
 	if took := time.Since(began); took >= time.Minute {
 		t.Errorf("the node has used its whole stop_wait: %v", took)

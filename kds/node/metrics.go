@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/ed25519"
+	"math"
 	"strings"
 	"time"
 
@@ -101,7 +102,7 @@ type movesLeftMetric struct {
 }
 
 var movesLeftDesc = prometheus.NewDesc("claviger_node_moves_left",
-	"How many more times this node's join key can reschedule a node; 0 if the key is not in force or cannot be read.", nil, nil)
+	"How many more times this node's join key can reschedule a node; 0 if the key is not in force or cannot be read, and +Inf with a list of machines.", nil, nil)
 
 // Describe implements prometheus.Collector.
 func (*movesLeftMetric) Describe(out chan<- *prometheus.Desc) { out <- movesLeftDesc }
@@ -111,11 +112,15 @@ func (m *movesLeftMetric) Collect(out chan<- prometheus.Metric) {
 	if m.cfg.JoinKey == nil || !m.replica.isVoter() {
 		return
 	}
-	moves := m.replica.view().Moves
+	view := m.replica.view()
+	moves := view.Moves
 	left := 0.0
 	key, err := m.cfg.joinKey()
 	if err == nil && key.Public().(ed25519.PublicKey).Equal(ed25519.PublicKey(moves.Key[:])) {
 		left = float64(moves.Left)
+	}
+	if left > 0 && len(view.Machines.Nodes) > 0 && !view.AWS { // moves to listed machines do not count
+		left = math.Inf(1)
 	}
 	out <- prometheus.MustNewConstMetric(movesLeftDesc, prometheus.GaugeValue, left)
 }

@@ -91,7 +91,7 @@ var migrationEvents = map[string]migrationEvent{
 		s.startVMs("a:a", "b:b", "c:c")
 		s.restore(s.recoveryFromDisks(s.down))
 	}},
-	"All nodes reboot or restart at once, and one is back within `stop_wait`": {run: func(s *migrationSite) {
+	"All nodes reboot or restart at once, and one is back on its own or a free machine within `stop_wait`": {run: func(s *migrationSite) {
 		s.rebootVMs("a", "b", "c")
 	}},
 	"Two nodes stop cleanly while the third stalls, for less than `stop_wait`": {run: func(s *migrationSite) {
@@ -119,6 +119,14 @@ var migrationEvents = map[string]migrationEvent{
 	"All nodes stop cleanly, and stay off for longer than `stop_wait`": {run: func(s *migrationSite) {
 		s.stopVMs("a", "b", "c")
 		s.startVMs("a:a", "b:b", "c:c")
+		s.restore(s.recoveryFromDisks(s.down))
+	}},
+	"All nodes reboot at once, and the first two return on each other's machines": {run: func(s *migrationSite) {
+		s.stopVMs("a", "b")
+		s.vm("c").node.stop()
+		s.startVMs("a:b", "b:a")
+		s.stopVMs("c")
+		s.startVMs("c:c")
 		s.restore(s.recoveryFromDisks(s.down))
 	}},
 	"All nodes lose power, and return on new machines or on each other's": {run: func(s *migrationSite) {
@@ -223,4 +231,28 @@ func readFirstTable(t *testing.T, path string) (rows [][]string) {
 		rows = append(rows, strings.Split(strings.Trim(line, "| \n"), " | "))
 	}
 	return rows
+}
+
+// A program that seals all the time only reads its hold. It has no time to ask for the members between the changes.
+func TestClientFollowsAQuickChangeOfAllAddresses(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		nodes := slices.Clone(s.startNodes("a", "b", "c"))
+		app := s.newAppClient(s.apiEndpoints()...)
+		readHold := func() {
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			request := api.HoldRequest{Constraint: appImage.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "orders"}}
+			if _, err := app.Hold(ctx, request); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, old := range nodes {
+			readHold()
+			s.stopAtOnce(old)
+			s.startNodes(old.slot) // at new addresses
+		}
+		readHold()
+	})
 }

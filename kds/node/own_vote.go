@@ -17,6 +17,7 @@ const (
 	// the leader works on that demotion after each notice.
 	leaveTimeout = 10 * time.Second
 	leavePoll    = 20 * time.Millisecond
+	explainAfter = time.Second // a demotion usually takes less
 
 	noticePause    = 250 * time.Millisecond // between two attempts to tell a member of the stop
 	noticeInterval = leaveTimeout / 2       // between two notices that arrive
@@ -78,6 +79,7 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 	defer cancel()
 	s := v.replica.store.Load()
 	notices := map[raftstore.ServerID]*notice{}
+	began := time.Now()
 	for !isClosed(s.Done()) && !v.replica.view().Ended {
 		staying, allTried := v.tellMembers(ctx, notices)
 		// A leader that has the notice promotes this boot no more. After a read, this boot knows of all earlier promotions.
@@ -85,13 +87,12 @@ func (v *ownVote) awaitDemotion(ctx context.Context) error {
 		if !v.replica.isVoter() && notices[leader].hasArrived() && s.Read(ctx) == nil && !v.replica.isVoter() {
 			return nil
 		}
-		if allTried && len(staying) == 0 && !v.hearsStayingMember() {
-			if v.wait.isOver() {
-				return errNobodyStays
-			}
-			if v.replica.isVoter() {
-				v.wait.explain(v.log)
-			}
+		isAlone := allTried && len(staying) == 0 && !v.hearsStayingMember()
+		switch {
+		case isAlone && v.wait.isOver():
+			return errNobodyStays
+		case isAlone && time.Since(began) > explainAfter:
+			v.wait.explain(v.log, v.replica.isLeader())
 		}
 		v.handOverTo(ctx, staying)
 		if pause.For(ctx, leavePoll) != nil {

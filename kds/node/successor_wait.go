@@ -51,12 +51,14 @@ func (w *successorWait) withDeadlineAfter(ctx context.Context, delay time.Durati
 	}
 }
 
-// explain logs once why the node has not stopped yet.
-func (w *successorWait) explain(log *slog.Logger) {
+// explain logs once why the node has not stopped yet. Only a leader knows that the quorum exists, and needs it.
+func (w *successorWait) explain(log *slog.Logger, isLeader bool) {
 	w.explained.Do(func() {
-		log.Warn("this node delays its stop, because the quorum needs it and all other nodes are stopping or do not answer. "+
-			"Start another node, and this one hands over to it. To end the wait, send the signal again; "+
-			"the cluster then needs a restore", "stop_wait", w.limit.String())
+		reason := "it has no contact with a quorum, and the other nodes may only be stalled. If they have crashed, a restore needs no shares while it runs"
+		if isLeader {
+			reason = "the quorum needs it, and no other node stays. Start another node, and this one hands over to it. Otherwise the cluster needs a restore"
+		}
+		log.Warn("this node delays its stop, because "+reason+". To end the wait, send the signal again", "stop_wait", w.limit.String())
 	})
 }
 

@@ -111,7 +111,9 @@ func TestRandomRebootsKeepTheEpoch(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		l, key := newWaitingSite(t, "a", "b", "c")
 		random := rand.New(rand.NewPCG(1, 2))
-		upTo := func(limit time.Duration) time.Duration { return time.Duration(random.Int64N(int64(limit))) >> (4 * random.IntN(3)) }
+		upTo := func(limit time.Duration) time.Duration {
+			return time.Duration(random.Int64N(int64(limit))) >> (4 * random.IntN(3))
+		}
 		for round := range 15 {
 			var reboots []reboot
 			for i := range 3 {

@@ -426,4 +426,5 @@ func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
 		table.Add("", "  lets %d more nodes join, which get the root secrets; check them with 'claviger cluster status' before you use the cluster", open)
 	}
 	table.Add("", "  lets the hosts reschedule nodes to other machines that satisfy the node policy, %d times in total", moves.Allow)
+	table.Add("", "  %s", clusterstatus.ListedMovesAreFree)
 }

@@ -29,8 +29,9 @@ func clusterMovesCommand(s *cli.Streams) *cobra.Command {
 		Long: `Shows the join key, its remaining moves and the latest moves. A move reschedules a node to another machine.
 
 --by and --allow create a statement that lets nodes with this join_key take over their slot on another machine, up to a
-total number of times. The new node must satisfy the node policy, the old one must be unreachable, and nodes move one at a
-time. A slot added after bootstrap still needs a ticket. Generate a dedicated key with 'claviger cluster operator-key'.
+total number of times. Moves to listed machines do not count. The new node must satisfy the node policy, the old one must be
+unreachable, and nodes move one at a time.
+A slot added after bootstrap still needs a ticket. Generate a dedicated key with 'claviger cluster operator-key'.
 
 The nodes' hosts can read the join key, and can use it to choose which machines hold the root secrets.
 
@@ -100,6 +101,7 @@ func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (
 	summary = []string{
 		fmt.Sprintf("nodes with join key %s", a.Key),
 		fmt.Sprintf("may take the slots of unreachable nodes on any machine that satisfies the node policy, %d times in total", a.Allow),
+		clusterstatus.ListedMovesAreFree,
 	}
 	if !c.Moves.Key.IsZero() {
 		summary = append(summary, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))

@@ -74,6 +74,15 @@ func WriteLeaveOnStop(table cli.Rows, enabled bool) {
 // be rescheduled once more.
 const FewMoves = 5
 
+// ListedMovesAreFree follows each number of moves that the operators are asked to sign.
+const ListedMovesAreFree = "moves to machines on the list for nodes do not count"
+
+// MovesAreUnlimited reports whether the join key cannot run out, because each machine to which it can move a node is listed. A list
+// does not apply to AWS.
+func MovesAreUnlimited(c *api.Cluster) bool {
+	return c.Moves.Left > 0 && c.Machines.Nodes > 0 && !c.AWS
+}
+
 // WriteJoinKey prints the join key and its remaining moves, with a warning if few are left.
 func WriteJoinKey(table cli.Rows, c *api.Cluster) {
 	m := c.Moves
@@ -83,7 +92,7 @@ func WriteJoinKey(table cli.Rows, c *api.Cluster) {
 		return
 	case m.Left == 0:
 		table.Add("join key", "%s IS USED UP, so a node on another machine needs a ticket. Moves so far: %d", m.Key, m.Count)
-	case c.Machines.Nodes > 0:
+	case MovesAreUnlimited(c):
 		table.Add("join key", "%s. Moves to listed machines are not limited. So far: %d", m.Key, m.Count)
 		return
 	default:

@@ -29,7 +29,7 @@ func memberFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 			all = append(all, evaluationFinding(&e))
 		}
 	}
-	return slices.Concat(all, movesFindings(c.Moves), firmwareFindings(&c.FirmwareRisk), sharedQuotaFindings(c), clientQuotaFindings(c))
+	return slices.Concat(all, movesFindings(&c.Cluster), firmwareFindings(&c.FirmwareRisk), sharedQuotaFindings(c), clientQuotaFindings(c))
 }
 
 func loneVoterFindings(slot string) []finding {
@@ -80,8 +80,9 @@ func nodeFindings(slot string, h *clusterstatus.MemberHealth, outlook string) []
 
 // movesFindings reports a join key that will soon be used up. Each move, which restarts a node on another machine without
 // the operators' signatures, counts against the key's allowance.
-func movesFindings(m api.Moves) []finding {
-	if m.Key.IsZero() || m.Left >= clusterstatus.FewMoves {
+func movesFindings(c *api.Cluster) []finding {
+	m := c.Moves
+	if m.Key.IsZero() || m.Left >= clusterstatus.FewMoves || clusterstatus.MovesAreUnlimited(c) {
 		return nil
 	}
 	return []finding{{

@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"errors"
 	"fmt"
 	"path"
 
@@ -25,7 +24,7 @@ func (r *recoveryRun) checkRestoresLeft() error {
 	}
 	generation := min(named, epoch)
 	if state.RestoresLeft(generation) == 0 {
-		return errors.New("no share was asked for: " + clusterstatus.WarnOfFewRestores(generation))
+		return fmt.Errorf("no share was asked for: the cluster cannot be restored again, because it has %d roots, and each restore adds one", generation)
 	}
 	if warning := clusterstatus.WarnOfFewRestores(generation + 1); warning != "" {
 		r.Streams.Notice("warning: after a restore, " + warning)

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/nodepolicy"
@@ -108,6 +109,7 @@ func parseMachines(flags []string) (list []api.SlotMachine, err error) {
 func writeTerms(table cli.Rows, t *api.RecoveryTerms) {
 	if !t.Moves.Key.IsZero() {
 		table.Add("JOIN KEY", "%s may reschedule nodes to other machines, %d times in total", t.Moves.Key, t.Moves.Allow)
+		table.Add("", "%s", clusterstatus.ListedMovesAreFree)
 	}
 	for _, m := range t.Machines {
 		table.Add("MACHINE", "slot %s belongs to platform %s", m.Slot, m.PlatformID)

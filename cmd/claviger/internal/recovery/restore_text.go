@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -50,7 +51,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 		table.List("machines", machines.DescribeChange(st.signedLists, lists))
 	}
 	if st.view.Terms != nil && !st.view.Terms.Moves.Key.IsZero() {
-		table.Add("join key", "a new one, which can reschedule nodes %d times", st.view.Terms.Moves.Allow)
+		table.Add("join key", "a new one, which can reschedule nodes %d times; %s", st.view.Terms.Moves.Allow, clusterstatus.ListedMovesAreFree)
 	}
 	fmt.Fprintln(w)
 	r.warnOfSource(st)
