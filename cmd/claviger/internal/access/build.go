@@ -56,10 +56,7 @@ func (b *build) addCondition(name string, value any) {
 	switch value := value.(type) {
 	case map[string]any:
 		for field, inner := range value {
-			if name == "pcrs" {
-				field = "pcr" + field
-			}
-			b.addCondition(field, inner)
+			b.addCondition(conditionName(name, field), inner)
 		}
 	case []any:
 		for _, item := range value {
@@ -168,12 +165,14 @@ func (b *build) excludesProductOf(floor string) bool {
 	return words[0] == "min_tcb" && processors != nil && !slices.Contains(processors, words[1])
 }
 
-// machineOnly returns the conditions that do not depend on the code.
-func (b *build) machineOnly() *build {
+// forOtherCode returns the conditions that an entry for other code should have too. Of its pins, only the presence matters.
+func (b *build) forOtherCode() *build {
+	pins := maps.Clone(b.pins)
+	maps.DeleteFunc(pins, func(name, _ string) bool { return slices.Contains(optionalPins, name) })
 	floors := maps.Clone(b.floors)
 	delete(floors, "min_svn")
 	delete(floors, "min_guest_svn")
-	return &build{lists: b.lists, floors: floors}
+	return &build{pins: pins, lists: b.lists, floors: floors}
 }
 
 // closestBuilds returns the rights that satisfy the first relation that any of them satisfies.

@@ -125,7 +125,7 @@ func (r Right) Weakens(inForce Rights) (requirements []string) {
 	for _, peer := range inForce.Peers(r.Entry) {
 		stricter := peer.build
 		if !r.build.isSameBuild(stricter) {
-			stricter = stricter.machineOnly()
+			stricter = stricter.forOtherCode()
 		}
 		relaxed := r.build.looserThan(stricter)
 		if len(relaxed) == 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
@@ -116,17 +117,27 @@ func allowChosen(which string, choose func(history []govern.Event) ([]govern.Alt
 			return nil, err
 		}
 		var added []govern.Alternative
+		var remarks []string
 		for _, build := range builds {
-			build = withSharedRequirements(build, events)
-			if !hasEntry(d.Allow, build) {
-				added = append(added, build)
+			entry, more, err := completeEntry(build, events)
+			if err != nil {
+				return nil, err
+			}
+			remarks = append(remarks, more...)
+			if !hasEntry(d.Allow, entry) {
+				added = append(added, entry)
 			}
 		}
 		if len(added) == 0 {
-			return nil, alreadySo(govern.Change, &p, events, "the policy already allows this")
+			return nil, alreadySo(govern.Change, &p, events, strings.Join(append(remarks, "the policy already allows this"), "; "))
 		}
 		d.Allow = slices.Concat(d.Allow, added)
-		return s.draftChange(v, &p, events, &d)
+		draft, err := s.draftChange(v, &p, events, &d)
+		if err != nil {
+			return nil, err
+		}
+		draft.Says = append(draft.Says, remarks...)
+		return draft, nil
 	}
 }
 

@@ -88,17 +88,36 @@ func hasEntry(list []govern.Alternative, entry govern.Alternative) bool {
 	return slices.ContainsFunc(list, func(other govern.Alternative) bool { return access.SameEntry(entry, other) })
 }
 
-// withSharedRequirements gives a build that names no firmware requirement the one that its peers in the policy share. If
-// all its peers have been revoked, the last document that had any counts.
-func withSharedRequirements(build govern.Alternative, history []govern.Event) govern.Alternative {
-	var peers access.Rights
+// peersInHistory returns the entries that a new one should be as strict as. If all of them have been revoked, the last document
+// that had any counts.
+func peersInHistory(build govern.Alternative, history []govern.Event) (peers access.Rights) {
 	for _, event := range slices.Backward(history) {
 		if len(peers) == 0 && event.Document != nil {
 			peers = access.Of(event.Document).Peers(build)
 		}
 	}
+	return peers
+}
+
+// completeEntry gives a build the pins and the firmware requirement that its peers in the policy share. The remarks tell the
+// approver of the pins, because BUILD does not show them.
+func completeEntry(build govern.Alternative, history []govern.Event) (entry govern.Alternative, remarks []string, err error) {
+	inherited := peersInHistory(build, history).InheritPins(build)
+	if len(inherited.Undecided) > 0 {
+		return build, nil, cli.Usagef("nothing was signed: the build has no %s, and the policy's comparable entries each have one, with different values.\n"+
+			"Add the value to the build. To accept any value, edit the output of 'claviger policy show POLICY --document', and use 'claviger policy propose'",
+			strings.Join(inherited.Undecided, " and no "))
+	}
+	for _, pin := range inherited.Taken {
+		remarks = append(remarks, fmt.Sprintf("the build has no %s, so it gets the value that the policy's comparable entries share", pin))
+	}
+	return withSharedRequirements(inherited.Entry, history), remarks, nil
+}
+
+// withSharedRequirements gives a build that names no firmware requirement the one that its peers in the policy share.
+func withSharedRequirements(build govern.Alternative, history []govern.Event) govern.Alternative {
 	shared := build
-	for i, peer := range peers {
+	for i, peer := range peersInHistory(build, history) {
 		candidate := withRequirementsOf(peer.Entry, build)
 		if i > 0 && !access.SameEntry(candidate, shared) {
 			return build // the gate warns if it is weaker than all of them

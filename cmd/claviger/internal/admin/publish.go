@@ -26,9 +26,14 @@ func (s *Session) PlanPublish(ctx context.Context, which string, builds ...gover
 			if err := checkNoWeakEntry(&d, build); err != nil {
 				return nil, err
 			}
-			if !access.Of(&d).Lists(build) {
-				d.Allow = append(slices.Clip(d.Allow), withSharedRequirements(build, events))
+			if access.Of(&d).Lists(build) {
+				continue
 			}
+			entry, _, err := completeEntry(build, events) // the plan shows each entry in full
+			if err != nil {
+				return nil, err
+			}
+			d.Allow = append(slices.Clip(d.Allow), entry)
 		}
 		if len(d.Allow) == listed {
 			return nil, alreadySo(govern.Change, &p, events, "the policy already allows this image")

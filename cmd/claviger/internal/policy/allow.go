@@ -23,6 +23,7 @@ _PCR12. A Nitro Enclave is NITRO:<pcr0> with NITRO_PCR1 and NITRO_PCR2; add NITR
 Compare the measurements with a build that you trust. Other builds stay allowed until you run 'claviger policy revoke'.
 The new entry gets the firmware requirement (tcb, min_tcb) that the policy's entries for its platform share. For the first
 entry, set one with --accept-tcb. A fully patched SGX server usually has the status SWHardeningNeeded.
+It also gets a value that BUILD lacks and those entries share, such as RTMR0 or an IAM role. If they differ, BUILD must have one.
 ` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,

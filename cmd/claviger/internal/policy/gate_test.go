@@ -114,3 +114,22 @@ func TestIncompleteJournalIsReported(t *testing.T) {
 		s.expectExit(0, preview, `"journal_incomplete: `)
 	})
 }
+
+func TestAllowKeepsThePinsOfOtherEntries(t *testing.T) {
+	testtier.Long(t)
+	register := func(digit string) string { return strings.Repeat(digit, 96) }
+	image := func(rtmr2 string) string {
+		return fmt.Sprintf("TD:%s RTMR1:%[1]s RTMR2:%s", register("a"), register(rtmr2))
+	}
+	withCluster(t, func(s *testCluster) {
+		s.writePolicy("shop", "old")
+		s.expectExit(0, applyFolder+bothKeys)
+		const allow = "policy allow acme/shop "
+		s.expectExit(0, allow+image("1")+" RTMR0:"+register("b")+bothKeys)
+		s.expectExit(0, allow+image("2")+bothKeys, "the build has no rtmr0", "RTMR0 "+register("b"))
+		s.expectExit(0, allow+image("2")+bothKeys, "already allows")
+
+		s.expectExit(0, allow+image("2")+" RTMR0:"+register("c")+bothKeys)
+		s.expectExit(2, allow+image("3")+bothKeys, "with different values")
+	})
+}
