@@ -160,9 +160,10 @@ func TestArchiveServer(t *testing.T) {
 		t.Errorf("without archives a key was released: exit code %d, %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	for slot, p := range w.Nodes {
-		if code := p.Stop(t); code != 0 {
-			t.Errorf("node %s stopped with exit code %d:\n%s", slot, code, p.Tail())
+		if !p.Lives() {
+			t.Errorf("node %s has ended, and lost its roots:\n%s", slot, p.Tail())
 		}
+		w.StopNode(slot)
 	}
 
 	again, _ := startArchiveServer(w, address)

@@ -78,9 +78,10 @@ func checkWithoutQuorum(t *testing.T, w *testcluster.Cluster) {
 	if r.Code != 1 || r.Stdout != "" || !explained {
 		t.Errorf("derive a key without a quorum: exit code %d, stdout %q, stderr %s; want 1, no key and the reason", r.Code, r.Stdout, r.Stderr)
 	}
-	if code := w.Nodes[left].Stop(t); code != 0 {
-		t.Errorf("clavigerd-sim stopped with exit code %d:\n%s", code, w.Nodes[left].Tail())
+	if !w.Nodes[left].Lives() {
+		t.Errorf("the last node has ended:\n%s", w.Nodes[left].Tail())
 	}
+	w.StopNode(left)
 }
 
 // TestGenesisOnlyOnce checks that a node refuses to join before a cluster exists, to bootstrap without a genesis section, and to bootstrap

@@ -46,9 +46,10 @@ func (n *Node) Run(ctx context.Context) error {
 	n.waitUntilStop(ctx)
 	if ctx.Err() != nil && life.ctx.Err() == nil {
 		wasAlone := n.ownVote.giveUp(life.ctx)
+		changed := n.replica.store.Load().MembersChanged()
 		n.handOverLeadership()
 		n.servers.drain()
-		if wasAlone { // a node may have joined meanwhile, and cannot be elected while this one has a vote
+		if wasAlone && isClosed(changed) { // a node has joined meanwhile, and cannot be elected while this one has a vote
 			n.ownVote.giveUp(life.ctx)
 		}
 		n.handOverLeadership() // leadership may have come back meanwhile

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/claviger/claviger/integration/internal/texttest"
@@ -19,14 +20,20 @@ func (c *Cluster) StartNode(slot string, flags ...string) {
 	c.Nodes[slot] = c.StartDaemon("msg=ready", append(append([]string{"clavigerd-sim"}, flags...), slot+".yaml")...)
 }
 
-// StopNode stops a node gracefully, if it runs. The test fails unless the exit code is 0.
+// StopNode stops a node gracefully, if it runs, and ends its wait for a successor. The test fails unless the exit code is 0.
 func (c *Cluster) StopNode(slot string) {
 	c.T.Helper()
-	if !c.Nodes[slot].Lives() {
+	node := c.Nodes[slot]
+	if !node.Lives() {
 		return
 	}
-	if code := c.Nodes[slot].Stop(c.T); code != 0 {
-		c.T.Errorf("node %s stopped with exit code %d:\n%s", slot, code, c.Nodes[slot].Tail())
+	if err := node.Cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		c.T.Fatal(err)
+	}
+	_ = node.Await(harness.Timeout, "send the signal again") // also returns if the node has ended
+	node.End(syscall.SIGTERM)
+	if code := node.Cmd.ProcessState.ExitCode(); code != 0 {
+		c.T.Errorf("node %s stopped with exit code %d:\n%s", slot, code, node.Tail())
 	}
 }
 

@@ -24,5 +24,5 @@ claviger fn deploy --dir passwords
 claviger fn call --dir passwords add 'my long token' example.org ada hunter2
 claviger fn call --dir passwords get 'my long token' example.org
 claviger fn call --dir passwords get 'wrong token' example.org || echo "refused by the function"
-for pid in $(jobs -p); do kill "$pid"; done
+for pid in $(jobs -p); do kill -9 "$pid"; done
 wait
