@@ -57,6 +57,7 @@ func (c *command) repairAll(ctx context.Context) error {
 		}
 		advanceEach(repairs, func(r *policyRepair) error { return r.submitSteps(ctx, r.steps) })
 	}
+	advanceEach(repairs, func(r *policyRepair) error { return r.finalErr })
 
 	result := c.summarize(repairs)
 	if err := c.s.Print(result, result.write); err != nil {

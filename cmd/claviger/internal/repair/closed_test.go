@@ -164,7 +164,7 @@ func TestEveryConfirmationChecksTheSecrets(t *testing.T) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.putSecret(0, "withdrawn", bothKeys)
 		s.loseChanges(true, func() { s.mustRun("secret delete acme/shop/db" + bothKeys) })
-		s.mustRun("policy reopen acme/shop" + bothKeys)
+		s.expectExit(1, "repair acme/shop --confirm"+bothKeys, "only REOPENED", "too early for --confirm")
 		s.expectExit(1, "policy registers acme/shop --confirm"+bothKeys, "outdated values of these secrets: db")
 		s.mustRun("secret delete acme/shop/db" + bothKeys)
 		s.mustRun("policy registers acme/shop --confirm" + bothKeys)

@@ -199,6 +199,10 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	return nil
 }
 
+var errTooEarly = errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\n" +
+	"Run the command without --confirm to see them. " +
+	"If another approver has written a file with --out, add --with FILE, which may settle them")
+
 // completeChain returns the plan's steps, followed by moves, the reopening, the confirmation, --all-started
 // and a retirement. The confirmation always needs --confirm. If it were implied whenever no steps are left, a second
 // approver who runs the command just after the first has applied the steps would confirm by accident.
@@ -214,9 +218,11 @@ func (c *command) completeChain(current *api.Policy, p *history.Plan) ([]history
 
 	incomplete := len(p.Steps) > 0 || c.report.blocksConfirmation()
 	onlyReopens := len(p.Steps) == 0 && c.mayReopen(p) // lost secrets can be written again only afterwards
-	if c.confirm && incomplete && !onlyReopens {
-		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them. " +
-			"If another approver has written a file with --out, add --with FILE, which may settle them")
+	if c.confirm && incomplete {
+		if !onlyReopens {
+			return nil, errTooEarly
+		}
+		c.finalErr = errTooEarly
 	}
 	if c.mayReopen(p) {
 		steps = append(steps, p.Reopening())

@@ -49,6 +49,7 @@ type command struct {
 	options      history.Options
 	verdicts     []*gate.Verdict // one for each step of the report
 	report       report
+	finalErr     error // a flag has asked for more than the run can do, so the command fails after its steps
 }
 
 // Command returns 'claviger repair'.
@@ -192,7 +193,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	return c.s.Print(&c.report, c.report.writeResult)
+	return cmp.Or(c.s.Print(&c.report, c.report.writeResult), c.finalErr)
 }
 
 // checkNameTaken notes in the report whether another policy has taken the name since the loss.
