@@ -372,9 +372,9 @@ func TestRefusedKeyStopsUnsealingAtOnce(t *testing.T) {
 	blob := sealText(t, keys, order)
 	f.policy.Allow()
 	_, err := keys.Key(t.Context(), "db", 1)
-	checkError(t, "Key", err, claviger.ErrDenied, "claviger policy allow")
+	checkError(t, "Key", err, claviger.ErrDenied, "was revoked from")
 	_, err = keys.Unseal(t.Context(), blob, nil)
-	checkError(t, "Unseal", err, claviger.ErrDenied, "claviger policy allow")
+	checkError(t, "Unseal", err, claviger.ErrDenied, "was revoked from")
 	checkError(t, "Ready", keys.Ready(), claviger.ErrDenied, "policy denied")
 
 	f.policy.Allow(f.build)

@@ -57,7 +57,7 @@ Start with 'claviger demo'. Then leave 'claviger dev' running, and create a prog
 
 Commands find their cluster through --cluster, which takes the cluster's folder or its file. To set it once, export CLAVIGER_CLUSTER.
 
-Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
+Exit codes: 0 success, 1 refused or failed, 2 usage error. 'policy apply' and 'guest publish' exit with 4 while others must sign.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -90,6 +90,7 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 	root.SetCompletionCommandGroupID(others)
 	arrangeHelp(root)
 	explainDefaultKinds(root)
+	policy.AddCompletions(s, root)
 	return root
 }
 

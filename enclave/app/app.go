@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
@@ -46,6 +48,7 @@ type App struct {
 	// buildConstraint is the constraint that only this build satisfies. If the app must not use any data that is bound to the
 	// build, buildConstraint is set to Policy instead.
 	buildConstraint string
+	explainer       func() *admission.Explainer // available once Cluster and Policy are set
 	policyKeys      *workloadkeys.Keys
 	rotation        *stores.Rotation
 	letterKeys      atomic.Pointer[letterKeys]
@@ -64,6 +67,7 @@ type App struct {
 
 func newApp(lifetime context.Context, cfg Config, end context.CancelCauseFunc) *App {
 	a := &App{Log: cfg.Logger, cfg: cfg, lifetime: lifetime, end: end}
+	a.explainer = sync.OnceValue(func() *admission.Explainer { return startup.NewExplainer(a.place, a.Cluster, a.Policy) })
 	a.maps = mapSet{
 		app:            a,
 		cache:          persist.NewCache(persist.DefaultCache),
@@ -149,7 +153,7 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 		return err
 	}
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
-		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
+		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.explainRefusal(ctx, err))
 	}
 	return nil
 }
@@ -181,8 +185,11 @@ func (a *App) close() error {
 	return errors.Join(errs...)
 }
 
-// addAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the
-// build. It returns any other error, including nil, unchanged.
-func (a *App) addAdmissionHint(ctx context.Context, constraint string, err error) error {
-	return startup.AddAdmissionHint(ctx, a.place, constraint, err)
+// explainRefusal adds the cause and the remedy to the cluster's refusal of this build. It returns any other error, including nil,
+// unchanged.
+func (a *App) explainRefusal(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	return a.explainer().Explain(ctx, err)
 }

@@ -81,7 +81,7 @@ func (a *App) writeBackup(ctx context.Context, req *backup.Request, to io.Writer
 	err := stores.WriteBackup(ctx, to, m, a.policyKeys, a.Log, func(w *backup.Writer) error {
 		return a.fillBackup(ctx, w, req.Stores)
 	})
-	return a.addAdmissionHint(ctx, a.Policy, err)
+	return a.explainRefusal(ctx, err)
 }
 
 // fillBackup copies all maps into a backup. It first opens each of the requested stores that has files in the data directory. If the

@@ -242,7 +242,7 @@ func (b *buildKeys) lookUpTarget(ctx context.Context, name string) (*workloadkey
 	}
 	target, err := a.policyKeys.Name(ctx, a.keyName(targetName))
 	if err != nil {
-		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+		return nil, a.explainRefusal(ctx, err)
 	}
 	return target, nil
 }

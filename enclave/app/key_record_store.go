@@ -95,7 +95,7 @@ func (rs *keyRecordStore) openIfNeeded(ctx context.Context, create bool) (*persi
 	if errors.Is(err, persist.ErrCorrupt) || (errors.Is(err, persist.ErrWrongKey) && !keyMayReturn) {
 		err = fmt.Errorf("%w. After a recovery, run 'claviger repair'. Otherwise restore this store, or remove it to rely on the cluster alone", err)
 	}
-	return nil, fmt.Errorf("app: the key records in %s: %w", rs.storeName(), a.addAdmissionHint(ctx, a.Policy, err))
+	return nil, fmt.Errorf("app: the key records in %s: %w", rs.storeName(), a.explainRefusal(ctx, err))
 }
 
 // warnIfStoreKeyUnavailable reports whether the error from opening the store means that the app has to go on without key records. In

@@ -30,7 +30,7 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, fn func(
 		}
 		before := workload.Record
 		if err := fn(keyState, workload); err != nil {
-			return fmt.Errorf("app: key %s: %w", strings.TrimPrefix(name, keyPrefix), k.app.addAdmissionHint(ctx, k.app.Policy, err))
+			return fmt.Errorf("app: key %s: %w", strings.TrimPrefix(name, keyPrefix), k.app.explainRefusal(ctx, err))
 		}
 		if workload.Record.Equal(&before) {
 			return nil

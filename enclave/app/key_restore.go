@@ -47,7 +47,7 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 	}
 	held, err := a.keys.listHolds(ctx)
 	if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
-		return a.addAdmissionHint(ctx, a.Policy, err)
+		return a.explainRefusal(ctx, err)
 	}
 	if len(held) == 0 {
 		return nil

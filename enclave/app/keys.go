@@ -109,10 +109,10 @@ func (k *appKeys) lookUpKeyState(ctx context.Context, name, purpose string) (*wo
 	}
 	keyState, err := a.policyKeys.Name(ctx, a.keyName(name))
 	if err != nil {
-		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+		return nil, a.explainRefusal(ctx, err)
 	}
 	if err := k.history.recordApproversChange(ctx, name, keyState); err != nil {
-		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+		return nil, a.explainRefusal(ctx, err)
 	}
 	if k.buildKeys.keepsOwnKey(name, purpose, keyState) {
 		return nil, nil

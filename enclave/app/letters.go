@@ -36,7 +36,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	}
 	ring, err := workloadkeys.NewRing(ctx, a.policyKeys, a.cfg.Name+"/letters", a.newLetterKey)
 	if err != nil {
-		return fmt.Errorf("app: getting the mail key: %w", a.addAdmissionHint(ctx, a.Policy, err))
+		return fmt.Errorf("app: getting the mail key: %w", a.explainRefusal(ctx, err))
 	}
 	keys := letterKeys{ring}
 

@@ -280,7 +280,7 @@ func (ms *mapSet) explainOpenError(ctx context.Context, name, location string, e
 			"app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has neither Config.Policy nor SealToSigner, start that build: its log explains how to hand the data over to a policy. If a recovery has lost a rotation, run 'claviger repair': %w",
 			name, location, err)
 	default:
-		return fmt.Errorf("app: map %q in %s: %w", name, location, ms.app.addAdmissionHint(ctx, ms.app.Policy, err))
+		return fmt.Errorf("app: map %q in %s: %w", name, location, ms.app.explainRefusal(ctx, err))
 	}
 }
 

@@ -80,7 +80,7 @@ func (a *App) newBlobKeys() (_ *blobKeys, err error) {
 		Keys:             a.policyKeys,
 		Name:             a.keyName(sealName),
 		Log:              a.Log,
-		AddHint:          func(ctx context.Context, err error) error { return a.addAdmissionHint(ctx, a.Policy, err) },
+		AddHint:          func(ctx context.Context, err error) error { return a.explainRefusal(ctx, err) },
 		RecordHold:       b.recordHold,
 		SealsUnconfirmed: true, // the app's stores notice a lost rotation
 	}
@@ -109,14 +109,14 @@ func (b *blobKeys) recordHold(ctx context.Context, keyState *workloadkeys.Name) 
 	const clusterChoosesFirstVersion = 0
 	version, err := workloadkeys.SelectForWriting(ctx, keyState, clusterChoosesFirstVersion)
 	if err != nil {
-		return a.addAdmissionHint(ctx, a.Policy, err)
+		return a.explainRefusal(ctx, err)
 	}
 	if !isNew {
 		return nil
 	}
 	const noOldVersion = 0
 	err = a.keys.history.recordMove(ctx, sealName, noOldVersion, version)
-	return a.addAdmissionHint(ctx, a.Policy, err)
+	return a.explainRefusal(ctx, err)
 }
 
 // inheritedBlobs implements blobs.Inheritance, for the blobs of a build that has handed its data over to the app's policy.
@@ -137,7 +137,7 @@ func (b *inheritedBlobs) Check(ctx context.Context, constraint string, notBefore
 		began := time.Now()
 		handed, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
 		if err != nil {
-			return a.addAdmissionHint(ctx, a.Policy, err)
+			return a.explainRefusal(ctx, err)
 		}
 		b.handed = handed
 		b.readAt = began

@@ -20,5 +20,5 @@ func (a *App) Secret(ctx context.Context, name string) (*client.Secret, error) {
 		return nil, fmt.Errorf("%w: secrets require a policy; set Config.Policy to POLICY:<id>", ErrConfig)
 	}
 	s, err := a.Cluster.Secret(ctx, a.Policy, name)
-	return s, a.addAdmissionHint(ctx, a.Policy, err)
+	return s, a.explainRefusal(ctx, err)
 }

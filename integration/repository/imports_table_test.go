@@ -61,7 +61,7 @@ var clients = []string{
 func groupRule(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
-		"cmd/claviger/internal/access", "cmd/claviger/internal/buildmatch", "cmd/claviger/internal/gate",
+		"cmd/claviger/internal/access", "internal/buildmatch", "cmd/claviger/internal/gate",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/userinput", "cmd/claviger/internal/admin",
 		"cmd/claviger/internal/registers", "cmd/claviger/internal/clusterfolder", "cmd/claviger/internal/minimums",
@@ -118,8 +118,8 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/history": {may: []string{
 		"cmd/claviger/internal/access", "cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
 	}},
-	"cmd/claviger/internal/access":      {may: []string{"attest", "cmd/claviger/internal/buildmatch", "kds/govern"}},
-	"cmd/claviger/internal/buildmatch":  {may: []string{"attest", "kds/api", "kds/govern"}},
+	"cmd/claviger/internal/access":      {may: []string{"attest", "internal/buildmatch", "kds/govern"}},
+	"internal/buildmatch":               {may: []string{"attest", "internal/refusal", "kds/api", "kds/govern"}},
 	"cmd/claviger/internal/gcefirmware": {pure: true, random: true},
 	"internal/testing/firmwaretest":     {pure: true},
 	"internal/testing/processtest":      {},
@@ -156,7 +156,7 @@ var importTable = map[string]rule{
 		"internal/lifecycle/workloadkeys", "kds/api", "kds/client",
 	}},
 	"internal/lifecycle/admission": {may: []string{
-		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "policy",
+		"attest", "enclave", "internal/buildmatch", "internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/govern", "policy",
 	}},
 	"internal/lifecycle/blobkey": {may: []string{"enclave/secret", "kds/api"}},
 	"internal/lifecycle/blobs": {may: []string{
@@ -505,16 +505,16 @@ var importTable = map[string]rule{
 	),
 	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/history"),
 	"cmd/claviger/internal/admin": groupRule(
-		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/clusterstatus",
+		"internal/buildmatch", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/firmware", "cmd/claviger/internal/history",
 	),
 	"cmd/claviger/internal/policy": groupRule(
-		"cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/history",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 	),
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
 	"cmd/claviger/internal/repair": groupRule(
-		"cmd/claviger/internal/buildmatch",
+		"internal/buildmatch",
 		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
 		"cmd/claviger/internal/history",
 	),
@@ -524,14 +524,14 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),
-	"cmd/claviger/internal/key":      groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/key":      groupRule("cmd/claviger/internal/policy", "internal/lifecycle/admission"),
 	"cmd/claviger/internal/secret":   groupRule("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy", "cmd/internal/container"),
 	"cmd/claviger/internal/store":    groupRule("cmd/claviger/internal/key", "cmd/internal/fnd"),
 	"cmd/claviger/internal/attest":   groupRule(),
 	"cmd/claviger/internal/evidence": groupRule(),
 	"cmd/claviger/internal/here":     groupRule("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/log":      groupRule("cmd/claviger/internal/clusterstatus"),
-	"cmd/claviger/internal/audit":    groupRule("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/audit":    groupRule("internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/measure":  groupRule("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/adminapi": groupRule(
 		"cmd/claviger/internal/audit", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secret",
@@ -561,7 +561,7 @@ var importTable = map[string]rule{
 	"deploy":                               {},
 	"deploy/inventory":                     {},
 	"cmd/claviger/internal/dev": groupRule(
-		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
+		"internal/buildmatch", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
 		"cmd/internal/simsite",
 	),

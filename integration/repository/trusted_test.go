@@ -29,6 +29,7 @@ var (
 	trustedByHolders = []string{
 		"enclave/internal/stream", "enclave/seal", "internal/lifecycle/blobkey", "internal/lifecycle/holder",
 		"internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client",
+		"internal/buildmatch", "internal/lifecycle/admission",
 	}
 	trustedBy = map[string][]string{
 		"cmd/clavigerd": {
@@ -42,7 +43,7 @@ var (
 			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers",
 			"enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist",
 			"enclave/persist/internal/", "enclave/persist/postgres", "internal/backup",
-			"internal/lifecycle/admission", "internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
+			"internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
 			"enclave/internal/fairqueue",
 		}, trustedByHolders...),
 		"cmd/claviger-guest": append([]string{

@@ -24,6 +24,16 @@ func DespiteListedCode(failures []api.Failure) []api.Failure {
 	return slices.DeleteFunc(slices.Clone(failures), func(f api.Failure) bool { return isForOtherCode[EntryOf(f)] })
 }
 
+// machineClause matches the clauses about a machine, its firmware and its owner.
+var machineClause = regexp.MustCompile(
+	`^(TEE|TD|SNP|RTMR0|PCR[27]|NITROTPM_PCR2|NITRO_PCR3|SEAM|XFAM|MROWNER|MROWNERCONFIG|AMDCPU|AMDTCB)$`)
+
+// IsAboutMachine reports whether a VM or an enclave with the same code could satisfy the clause on another machine. It is
+// meaningful only for an entry that has this code.
+func IsAboutMachine(f api.Failure) bool {
+	return kindOfClause(f) == OldPlatform || machineClause.MatchString(f.Clause)
+}
+
 // DropHintsOfOtherBuilds clears the hints of the entries for other code, if an entry matches the refused code.
 // Such a hint says that the build is missing from the policy.
 func DropHintsOfOtherBuilds(failures []api.Failure) {

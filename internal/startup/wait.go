@@ -120,9 +120,7 @@ func (p *Program) explainLastingError(err error, endpoints string, cluster api.I
 	return nil
 }
 
-// AddAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the
-// build. It returns any other error, including nil, unchanged.
-func AddAdmissionHint(ctx context.Context, place *platform.Place, constraint string, err error) error {
-	ownConstraint := func() (string, error) { return holder.Constraint(ctx, place) }
-	return admission.AddHint(err, constraint, ownConstraint, cmp.Or(place.Approver, "KEY")) // "KEY" is a placeholder in the command
+// NewExplainer returns what explains the cluster's refusals of this program, whose keys are bound to a constraint.
+func NewExplainer(place *platform.Place, cluster *client.Client, constraint string) *admission.Explainer {
+	return &admission.Explainer{Cluster: cluster, TEE: place.TEE, Constraint: constraint, Approver: place.Approver}
 }

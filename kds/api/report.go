@@ -10,6 +10,7 @@ import (
 type NodeReport struct {
 	Disk            string           `json:"disk,omitempty" since:"10"`          // DiskFull, DiskHangs or DiskFailed; empty while it works
 	SlowWriteMillis uint64           `json:"slow_write_ms,omitempty" since:"20"` // the duration of its last write to disk, if that was unusually long
+	Release         string           `json:"release,omitempty" since:"20"`       // the number of its software release
 	Certificates    []CertificateEnd `json:"certificates,omitempty" since:"10"`
 
 	// These fields count the clients that reached their own quota in the last 15 minutes, and so were refused keys or other

@@ -36,6 +36,7 @@ func (c *Client) Govern(ctx context.Context, req api.StatementRequest) (api.Stat
 // Policy returns a policy by its id (64 hexadecimal digits, or POLICY:<id>) or its name (team/name). The reply includes the
 // signed statements that have changed the policy, as far as the cluster still stores them. Policy checks that they follow
 // each other, and that the approvers signed them. A name is only a label, so a program that asks for keys must pin the id.
+// The statements may have fields of a later release: see govern.Trace and govern.TraceOpen.
 func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 	id, err := api.ParseID(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(which)), "policy:"))
 	isID := err == nil
@@ -54,7 +55,7 @@ func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 		case id.IsZero() && reply.Name != which, !id.IsZero() && reply.ID != id: // the first test is for a request by name, the second for one by id
 			return fmt.Errorf("it is policy %s, %q", reply.ID, reply.Name)
 		}
-		_, err := govern.Trace(&reply) // verifies the statements
+		_, err := govern.TraceOpen(&reply) // verifies the statements
 		return err
 	}})
 	if err != nil {

@@ -15,6 +15,10 @@ import (
 // acceptable TCB of the platform. If PCRs is set, the alternative names a VM on Azure, and TDX or SNP describes the
 // VM's paravisor. NitroTPM and Nitro name code on AWS, and cannot be combined with any other field.
 type Alternative struct {
+	// Name tells people which build this is; see CheckBuildName. It is only the proposer's claim, and allows nothing. The entries
+	// of one image share a name.
+	Name string `json:"name,omitempty" yaml:"name,omitempty"`
+
 	SGX  *SGX  `json:"sgx,omitempty" yaml:"sgx,omitempty,flow"`
 	TDX  *TDX  `json:"tdx,omitempty" yaml:"tdx,omitempty,flow"`
 	SNP  *SNP  `json:"snp,omitempty" yaml:"snp,omitempty,flow"`
@@ -93,6 +97,7 @@ func normalizeHex(s string) string {
 
 // normalForm returns the alternative in canonical form. It does not change the values that the receiver points to.
 func (a Alternative) normalForm() Alternative {
+	a.Name = strings.TrimSpace(a.Name)
 	if a.SGX != nil {
 		x := *a.SGX
 		x.Enclave = normalizeHex(x.Enclave)
@@ -142,7 +147,8 @@ func (a Alternative) normalForm() Alternative {
 	return a
 }
 
-func (a *Alternative) equal(b *Alternative) bool { return reflect.DeepEqual(a, b) }
+// equal ignores the names.
+func (a *Alternative) equal(b *Alternative) bool { return reflect.DeepEqual(a.Unnamed(), b.Unnamed()) }
 
 // check returns the first fault of an alternative. An alternative that is not in canonical form is invalid.
 func (a *Alternative) check() error {
@@ -160,6 +166,9 @@ func (a *Alternative) check() error {
 		return fmt.Errorf("these are two alternatives: write each of sgx, tdx, snp, nitro_tpm and nitro as a separate list item")
 	}
 
+	if err := a.checkName(); err != nil {
+		return fmt.Errorf("name: %w", err)
+	}
 	if err := a.checkAWS(); err != nil {
 		return err
 	}

@@ -7,9 +7,12 @@ import (
 	"strings"
 )
 
-// String describes the code and the platforms that an alternative allows.
+// String describes the code and the platforms that an alternative allows. It begins with the name, if there is one.
 func (a *Alternative) String() string {
 	var parts []string
+	if a.Name != "" {
+		parts = append(parts, a.Name+":")
+	}
 	if x := a.SGX; x != nil && x.Enclave != "" {
 		parts = append(parts, "the SGX enclave "+x.Enclave)
 	} else if x != nil && x.Product != nil {
@@ -111,12 +114,22 @@ func Differences(previous, d *Document) []string {
 	}
 
 	for i := range d.Allow {
-		if !containsAlternative(before.Allow, &d.Allow[i]) {
-			addLine("allows    %s", &d.Allow[i])
+		entry := &d.Allow[i]
+		at := indexOfAlternative(before.Allow, entry)
+		switch {
+		case at < 0:
+			addLine("allows    %s", entry)
+		case before.Allow[at].Name == entry.Name:
+		case before.Allow[at].Name == "":
+			addLine("names     %s", entry)
+		case entry.Name == "":
+			addLine("takes the name from %s", &before.Allow[at])
+		default:
+			addLine("renames   %s to %s", before.Allow[at].Name, entry)
 		}
 	}
 	for i := range before.Allow {
-		if !containsAlternative(d.Allow, &before.Allow[i]) {
+		if indexOfAlternative(d.Allow, &before.Allow[i]) < 0 {
 			addLine("revokes   %s", &before.Allow[i])
 		}
 	}
@@ -187,8 +200,8 @@ func describeFormerThreshold(old *Document) string {
 	return fmt.Sprintf(", previously %d of %d", old.Approvers.Threshold, len(old.Approvers.Keys))
 }
 
-func containsAlternative(list []Alternative, a *Alternative) bool {
-	return slices.ContainsFunc(list, func(b Alternative) bool { return a.equal(&b) })
+func indexOfAlternative(list []Alternative, a *Alternative) int {
+	return slices.IndexFunc(list, func(b Alternative) bool { return a.equal(&b) })
 }
 
 func describeKeyRules(list []KeyRule) string {

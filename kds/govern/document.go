@@ -261,6 +261,11 @@ func (d *Document) checkFixedRules() error {
 	case a.Threshold == 0 || a.Threshold > uint64(len(a.Keys)):
 		return documentError("approvers.threshold", "%d of %d keys", a.Threshold, len(a.Keys))
 	}
+	for i := range d.Allow {
+		if err := d.Allow[i].checkName(); err != nil {
+			return documentError(fmt.Sprintf("allow, alternative %d", i+1), "%v", err)
+		}
+	}
 	for i, text := range a.Keys {
 		wire := decodeKeyText(text)
 		first := slices.IndexFunc(a.Keys, func(other string) bool { return bytes.Equal(decodeKeyText(other), wire) })

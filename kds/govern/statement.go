@@ -150,6 +150,21 @@ func Parse(text []byte) (*Statement, error) {
 	return s, nil
 }
 
+// parseOpen is like Parse, but checks only what every statement has in common, and ignores unknown fields.
+func parseOpen(text []byte) (*Statement, error) {
+	if len(text) > MaxStatement {
+		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrStatement, len(text), MaxStatement)
+	}
+	var s Statement
+	if err := strictjson.DecodeOpen(text, maxDepth, &s); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	if err := s.checkCommonFields(); err != nil {
+		return nil, err
+	}
+	return &s, nil
+}
+
 // ReadStatement reads the file of a statement, which an editor or a mail program may have reformatted. It also returns the
 // canonical text, because signatures are over that.
 func ReadStatement(raw []byte) (*Statement, []byte, error) {
@@ -176,8 +191,7 @@ func decodeStatement(text []byte) (*Statement, []byte, error) {
 // statementError returns an ErrStatement with a reason.
 func statementError(reason string) error { return fmt.Errorf("%w: %s", ErrStatement, reason) }
 
-// check returns the first fault in the form of a statement. It does not need the state of the policy.
-func (s *Statement) check() error {
+func (s *Statement) checkCommonFields() error {
 	if s.Claviger != Label || s.Cluster.IsZero() {
 		return statementError("it names no cluster, or is of another version of claviger")
 	}
@@ -185,6 +199,14 @@ func (s *Statement) check() error {
 		if err := s.Document.checkFixedRules(); err != nil {
 			return fmt.Errorf("%w: %w", ErrStatement, err)
 		}
+	}
+	return nil
+}
+
+// check returns the first fault in the form of a statement. It does not need the state of the policy.
+func (s *Statement) check() error {
+	if err := s.checkCommonFields(); err != nil {
+		return err
 	}
 	if s.Register != "" && (s.Kind != ConfirmRegisters || !api.ValidName(s.Register)) {
 		return statementError("its register name is invalid, or not allowed in this kind of statement")

@@ -22,11 +22,20 @@ var ErrTrace = errors.New("the policy's statements do not form a valid chain")
 // previous one, and that enough of the approvers at that time signed it. At the start of the list and after a gap, the
 // approvers are unknown, so Trace counts approvers only after it has seen a document. The document in force is the last
 // one among the events; see InForce.
-func Trace(p *api.Policy) ([]Event, error) {
+//
+// Trace refuses a statement with a field that this build does not know, so its result is complete enough to sign on.
+func Trace(p *api.Policy) ([]Event, error) { return trace(p, Parse) }
+
+// TraceOpen is like Trace, but ignores the fields and kinds of statements that a later release has added. It is for workloads, which
+// must keep running when the approvers use a new feature. Never build a statement from its documents, because they may lack a
+// restriction.
+func TraceOpen(p *api.Policy) ([]Event, error) { return trace(p, parseOpen) }
+
+func trace(p *api.Policy, parse func([]byte) (*Statement, error)) ([]Event, error) {
 	var events []Event
 	var inForce *Document
 	for _, s := range p.Steps {
-		e, err := readEvent(s)
+		e, err := readEvent(s, parse)
 		if err != nil {
 			return nil, err
 		}
@@ -76,8 +85,8 @@ func endsAtLastStatement(events []Event, p *api.Policy) bool {
 	return last.Hash == p.Last && last.Number == p.Accepted
 }
 
-func readEvent(s api.PolicyStep) (Event, error) {
-	st, err := Parse([]byte(s.Statement))
+func readEvent(s api.PolicyStep, parse func([]byte) (*Statement, error)) (Event, error) {
+	st, err := parse([]byte(s.Statement))
 	if err != nil {
 		return Event{}, err
 	}

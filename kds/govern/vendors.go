@@ -99,6 +99,9 @@ func (d *Document) DemandsMitigations() bool {
 // FeatureLevel returns the lowest feature level at which all nodes can read the document's alternatives.
 func (d *Document) FeatureLevel() uint64 {
 	level := uint64(1)
+	if d.HasNames() {
+		level = LevelNames
+	}
 	for i := range d.Allow {
 		if c, err := d.Allow[i].toConstraint(); err == nil { // Check refuses an alternative that has an error here
 			level = max(level, c.FeatureLevel())

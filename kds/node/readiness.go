@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/buildinfo"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/httpapi"
@@ -86,6 +87,7 @@ func (n *Node) reportForOperators() (r api.NodeReport) {
 	if took := store.LastWriteTime(); took >= slowWrite {
 		r.SlowWriteMillis = uint64(took.Milliseconds())
 	}
+	r.Release = buildinfo.Release
 	r.Waiting = n.admissions.waiting.stillWaiting(n.replica.view(), time.Now())
 	if n.cfg.Certificates != nil {
 		r.Certificates = n.cfg.Certificates()

@@ -21,3 +21,13 @@ func TestDocumentNeedsTheLevelOfItsConstraints(t *testing.T) {
 		t.Errorf("at the constraint's level: %v", err)
 	}
 }
+
+func TestNamesNeedTheirLevel(t *testing.T) {
+	doc := &govern.Document{Allow: []govern.Alternative{{Name: "orders-1", SGX: &govern.SGX{Enclave: strings.Repeat("5e", 32)}}}}
+	if err := checkDocumentLevel(doc, govern.LevelNames-1); !errors.Is(err, ErrLevel) {
+		t.Errorf("below the level: got %v, want ErrLevel", err)
+	}
+	if err := checkDocumentLevel(doc, govern.LevelNames); err != nil {
+		t.Errorf("at the level: %v", err)
+	}
+}

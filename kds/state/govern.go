@@ -268,6 +268,9 @@ func checkDocumentLevel(doc *govern.Document, level uint64) error {
 	case doc.HasSecretsOrCertificates() && level < LevelSecrets:
 		return fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first",
 			ErrLevel, LevelSecrets, level)
+	case doc.HasNames() && level < govern.LevelNames:
+		return fmt.Errorf("%w: names of builds need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, govern.LevelNames, level)
 	case level < needed: // so a new field of an alternative needs no case of its own
 		return fmt.Errorf("%w: an entry of allow needs level %d, the cluster is at %d; update all nodes first",
 			ErrLevel, needed, level)

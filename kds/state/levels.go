@@ -99,6 +99,7 @@ const (
 	LevelClosing = 20
 	// LevelMachines lets the operators list the machines for nodes and for workloads.
 	LevelMachines = 20
+	// Level 20 also lets the entries of a policy have names: see govern.LevelNames.
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind

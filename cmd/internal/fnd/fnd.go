@@ -30,6 +30,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/heappace"
+	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
@@ -137,7 +138,8 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	s.constraints = &runtimeConstraints{build: build, runtime: cmp.Or(configured, build)}
 	runtimeConfigured := configured != ""
 	if err := s.startHost(ctx, &p, runtimeConfigured, budget); err != nil {
-		return nil, errors.Join(s.constraints.explainRefusal(err), s.Close())
+		explainer := admission.Explainer{Cluster: s.client, TEE: p.Platform.Place.TEE, Constraint: s.constraints.runtime}
+		return nil, errors.Join(explainer.Explain(ctx, err), s.Close())
 	}
 	return s, nil
 }

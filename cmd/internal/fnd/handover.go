@@ -16,7 +16,6 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -79,16 +78,6 @@ func isRefusedRegister(err error) bool {
 		&api.Problem{Code: api.CodeBadRequest},
 	}
 	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
-}
-
-// explainRefusal adds advice to an error that says that the policy does not allow this build: the command that would allow
-// it.
-func (c *runtimeConstraints) explainRefusal(err error) error {
-	if c.build == "" {
-		return err
-	}
-	buildConstraint := func() (string, error) { return c.build, nil }
-	return admission.AddHint(err, c.runtime, buildConstraint, "KEY")
 }
 
 // handOver migrates the projects that are bound to this build to the policy.

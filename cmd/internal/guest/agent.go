@@ -163,7 +163,7 @@ func (f *agentFlags) sealingConnection(sess *session, log *slog.Logger) *sealing
 		Cluster:      sess.client,
 		Policy:       sess.policy,
 		Log:          log,
-		AddHint:      func(_ context.Context, err error) error { return sess.addAllowHint(err) },
+		AddHint:      sess.explainRefusal,
 		NewAddresses: "give the agent a cluster file with their addresses",
 	}
 	if f.hasOffline { // by default, unsealing keeps the root package's promise

@@ -7,8 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -17,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
@@ -71,6 +70,7 @@ type session struct {
 	timeout   time.Duration // applies to each key separately
 	endpoints []string
 	keys      *workloadkeys.Keys // the keys that are bound to the constraint in the field policy
+	explainer *admission.Explainer
 	warn      func(string)
 	moves     ownMoves
 
@@ -130,7 +130,9 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 
 	logMachineID(ctx, f.s, place.TEE)
 	sess.keys = workloadkeys.New(sess.client, sess.policy)
+	sess.explainer = &admission.Explainer{Cluster: sess.client, TEE: place.TEE, Constraint: sess.policy}
 	if sess.pod {
+		sess.explainer.HowToAllow = podRemedy
 		if err := sess.checkPod(ctx, place.TEE); err != nil {
 			return err
 		}
@@ -196,7 +198,7 @@ func (sess *session) withTimeout(ctx context.Context, call func(context.Context)
 		sess.warn(fmt.Sprintf("%v; waiting for up to %s", err, sess.timeout))
 		err = sess.retryUntilApproved(ctx, call, err)
 	}
-	return sess.addAllowHint(holder.ExplainMinimums(explainTimeout(err, sess.endpoints)))
+	return sess.explainRefusal(ctx, holder.ExplainMinimums(explainTimeout(err, sess.endpoints)))
 }
 
 // callAndWarnIfSlow makes one call. With a long timeout, it warns if the call takes more than warnAfter.
@@ -227,36 +229,12 @@ func (sess *session) retryUntilApproved(ctx context.Context, call func(context.C
 	return err
 }
 
-// addAllowHint extends an error with the command that would allow this image, if the policy has refused the image's measurements.
-func (sess *session) addAllowHint(err error) error {
-	id, governed := strings.CutPrefix(sess.policy, "POLICY:")
-	problem, isRefusal := errors.AsType[*api.Problem](err)
-	if sess.pod && isRefusal && slices.ContainsFunc(problem.Failures, identifiesPod) {
-		return fmt.Errorf("%w; %s", err, podRemedy)
-	}
-	if !governed || !isRefusal || !failsOnMeasurements(problem.Failures) {
+// explainRefusal adds the cause and the remedy to the policy's refusal of this guest.
+func (sess *session) explainRefusal(ctx context.Context, err error) error {
+	if sess.explainer == nil { // the policy is still being looked up
 		return err
 	}
-	build, _, _ := strings.Cut(cmp.Or(sess.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:") // the measurements, without the SEC clause
-	return fmt.Errorf("%w; if this image should have access and was not revoked, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
-}
-
-var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d|PCR\d+|NITRO(TPM)?(_PCR\d+)?)$`)
-
-// failsOnMeasurements reports whether every 'allow' entry of a policy fails on a measurement. If an entry fails only because of the
-// machine, it already allows this image, and a new entry would not help.
-func failsOnMeasurements(failures []api.Failure) bool {
-	hasMeasurementFailure := map[string]bool{} // by entry
-	for _, f := range failures {
-		entry := strings.SplitN(f.Alternative, ":", 2)[0] // "allow 2" from "allow 2: C:…"
-		hasMeasurementFailure[entry] = hasMeasurementFailure[entry] || measurementClause.MatchString(f.Clause)
-	}
-	for _, found := range hasMeasurementFailure {
-		if !found {
-			return false
-		}
-	}
-	return len(failures) > 0
+	return sess.explainer.ExplainDenial(ctx, err)
 }
 
 const approvalPollInterval = 3 * time.Second

@@ -10,7 +10,6 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -18,15 +17,10 @@ import (
 const podWarning = "pods are an experiment, because Kata 4.1 does not protect a pod's keys from its host: " +
 	"the host can replace the pod's program or its agent policy without changing the evidence. See docs/how-to/kubernetes.md"
 
-// podRemedy is appended to the error when a policy refuses a pod. It suggests no measurements, because the evidence may come from the
+// podRemedy says how to allow a pod that its policy does not list. It suggests no measurements, because the evidence may come from the
 // host's own pod.
-const podRemedy = "to allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
+const podRemedy = "To allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
 	"Do not copy measurements from this message, because the host can substitute a pod's evidence"
-
-// identifiesPod reports whether a failed clause is about a pod's guest image or init data.
-func identifiesPod(f api.Failure) bool {
-	return f.Clause == "MRCONFIGID" || f.Clause == "HOSTDATA" || measurementClause.MatchString(f.Clause)
-}
 
 // checkPod detects mistakes that would let other pods obtain this pod's keys. It runs before the pod encrypts anything with them.
 func (sess *session) checkPod(ctx context.Context, tee enclave.TEE) error {
@@ -56,7 +50,7 @@ func (sess *session) checkInitDataPinned(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	events, err := govern.Trace(&p)
+	events, err := govern.TraceOpen(&p)
 	if err != nil {
 		return err
 	}

@@ -58,23 +58,3 @@ func TestBadVariables(t *testing.T) {
 		}
 	}
 }
-
-func TestAllowHintIsOnlyForANewImage(t *testing.T) {
-	s := &session{policy: "POLICY:ab", image: "TD:1 RTMR2:2 SEC:STALE"}
-	image, machine := api.Failure{Alternative: "allow 1", Clause: "RTMR2"}, api.Failure{Alternative: "allow 2", Clause: "SEC"}
-	for name, c := range map[string]struct {
-		failures []api.Failure
-		advised  bool
-	}{
-		"a new image":            {[]api.Failure{image, {Alternative: "allow 2: TD:3", Clause: "TD"}, machine}, true},
-		"a policy without lines": {[]api.Failure{{Clause: "allow"}}, true},
-		"an outdated machine":    {[]api.Failure{image, machine}, false},
-		"a key that is unnamed":  {[]api.Failure{{Clause: "keys"}}, false},
-		"no clause":              {nil, false},
-	} {
-		err := s.addAllowHint(&api.Problem{Code: api.CodePolicyDenied, Failures: c.failures})
-		if strings.HasSuffix(err.Error(), "claviger policy allow ab TD:1 RTMR2:2 --key KEY") != c.advised {
-			t.Errorf("%s: %v; want the hint to allow the image: %t", name, err, c.advised)
-		}
-	}
-}

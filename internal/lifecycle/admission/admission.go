@@ -1,70 +1,225 @@
-// Package admission tells the owner of a refused workload how a policy can allow its build.
+// Package admission tells the owner of a refused workload why its policy refuses it, and what can be done about that.
 package admission
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
+	"time"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/policy"
 )
 
-// AddHint adds a remedy to the cluster's refusal of a workload: the command that creates the missing policy, or the one that
-// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. approver
-// is the approver's key file, which the command passes with --key.
-func AddHint(err error, constraint string, ownConstraint func() (string, error), approver string) error {
-	problem, refused := errors.AsType[*api.Problem](err)
-	id, isPolicy := strings.CutPrefix(constraint, "POLICY:")
-	if !refused || !isPolicy {
-		return err
-	}
+const (
+	lookupTimeout = 5 * time.Second // an explanation must not delay the refusal for long
+	reuseFor      = time.Minute     // a refused workload keeps asking, and a history is much larger than a request
+)
+
+// Cluster returns a policy with its verified history. *client.Client implements it.
+type Cluster interface {
+	Policy(ctx context.Context, which string) (api.Policy, error)
+}
+
+// Explainer explains the refusals of one workload. It is safe for concurrent use.
+type Explainer struct {
+	Cluster    Cluster
+	TEE        enclave.TEE
+	Constraint string // that the workload's keys are bound to
+	Approver   string // the key file in printed commands; optional
+	HowToAllow string // if set, it replaces all advice that contains the workload's own measurements
+
+	mu        sync.Mutex
+	last      explanation
+	lastFor   string // the refusal that last explains
+	lastUntil time.Time
+}
+
+// explanation is the text that precedes a refusal.
+type explanation struct {
+	lines    []string      // the cause, and then the remedy
+	failures []api.Failure // the failed clauses that remain worth reading
+}
+
+// explainedError is a refusal with its explanation.
+type explainedError struct {
+	text string
+	err  error
+}
+
+func (e *explainedError) Error() string { return e.text }
+func (e *explainedError) Unwrap() error { return e.err }
+
+// Explain is like ExplainDenial, but also says how to create a missing policy.
+func (e *Explainer) Explain(ctx context.Context, err error) error {
+	problem := e.unexplainedProblem(err)
 	// ErrRetired and ErrNoVersion have the same code as a missing policy.
-	if errors.Is(err, workloadkeys.ErrRetired) || errors.Is(err, workloadkeys.ErrNoVersion) {
+	isAboutVersion := errors.Is(err, workloadkeys.ErrRetired) || errors.Is(err, workloadkeys.ErrNoVersion)
+	if problem == nil || problem.Code != api.CodeNotFound || isAboutVersion {
+		return e.ExplainDenial(ctx, err)
+	}
+	text := fmt.Sprintf("%v; if the policy has not been created yet, run: claviger policy propose FILE --key %s", err, e.keyFlag())
+	return &explainedError{text, err}
+}
+
+// unexplainedProblem returns the cluster's refusal in err, or nil if there is nothing to explain.
+func (e *Explainer) unexplainedProblem(err error) *api.Problem {
+	if _, isExplained := errors.AsType[*explainedError](err); isExplained || !strings.HasPrefix(e.Constraint, "POLICY:") {
+		return nil
+	}
+	problem, _ := errors.AsType[*api.Problem](err)
+	return problem
+}
+
+// ExplainDenial puts the cause and the remedy in front of a policy's refusal of this build. It returns any other error, including
+// nil, unchanged.
+func (e *Explainer) ExplainDenial(ctx context.Context, err error) error {
+	problem := e.unexplainedProblem(err)
+	if problem == nil || !refusesBuild(problem) {
 		return err
 	}
-
-	switch problem.Code {
-	case api.CodeNotFound:
-		return fmt.Errorf("%w; if the policy has not been created yet, run: claviger policy propose FILE --key %s",
-			err, remedy.Path(approver))
-	case api.CodePolicyDenied:
-		if len(refusal.DespiteListedCode(problem.Failures)) > 0 {
-			return err // a second entry for this build would bypass the requirement that has failed
-		}
-		const advice = "if this build is missing from the policy and was not revoked, its approvers can allow it"
-		build, ownErr := ownConstraint()
-		if errors.Is(ownErr, policy.ErrUnknownKernel) { // an SEV-SNP guest cannot identify its own build
-			return fmt.Errorf("%w; %s, with the constraint that 'claviger measure' prints for its image: claviger policy allow %s CONSTRAINT --key %s",
-				err, advice, id, remedy.Path(approver))
-		}
-		if ownErr == nil {
-			code, _, _ := strings.Cut(build, " SEC:") // the constraint up to its SEC clause
-			return fmt.Errorf("%w; %s: claviger policy allow %s %s --key %s%s", err, advice, id, code, remedy.Path(approver), Weakness(build))
-		}
-	}
-	return err
+	found := e.explanationOf(ctx, problem)
+	brief := *problem
+	brief.Failures = found.failures
+	original := strings.Replace(err.Error(), problem.Error(), brief.Error(), 1)
+	return &explainedError{strings.Join(found.lines, "\n") + "\n" + original, err}
 }
 
-// Weakness returns sentences to append to a message about a build's own constraint. The sentences explain why the constraint is
-// weak, and how a policy should name the build instead. The result is empty if the constraint is not weak.
-func Weakness(build string) string {
-	c, err := policy.ParseConstraint(build)
+// refusesBuild reports whether a problem says that no entry allows the workload. A policy can also refuse a single key.
+func refusesBuild(problem *api.Problem) bool {
+	isAboutEntries := func(f api.Failure) bool { return f.Clause == "allow" || refusal.EntryOf(f) != "" }
+	return problem.Code == api.CodePolicyDenied && refusal.KindOf(problem).IsVerdict() &&
+		slices.ContainsFunc(problem.Failures, isAboutEntries)
+}
+
+func (e *Explainer) keyFlag() string { return remedy.Path(cmp.Or(e.Approver, "KEY")) }
+
+func (e *Explainer) explanationOf(ctx context.Context, problem *api.Problem) explanation {
+	key := problem.Error()
+	e.mu.Lock()
+	last, isCurrent := e.last, e.lastFor == key && time.Now().Before(e.lastUntil)
+	e.mu.Unlock()
+	if isCurrent {
+		return last
+	}
+
+	found, status := e.lookUp(ctx, problem.Failures)
+	// After an allowance and a revocation, the same refusal returns. It must not be given the old advice to allow the build.
+	if status != buildmatch.NeverListed && ctx.Err() == nil {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.last = found
+		e.lastFor = key
+		e.lastUntil = time.Now().Add(reuseFor)
+	}
+	return found
+}
+
+func (e *Explainer) lookUp(ctx context.Context, failures []api.Failure) (explanation, buildmatch.Status) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	quote, history, err := e.readFacts(ctx)
 	if err != nil {
-		return ""
+		lines := []string{"the policy does not allow this workload", "Its approvers find the cause with 'claviger audit'."}
+		return explanation{lines, withoutGuesses(failures)}, buildmatch.Unknown
 	}
-	var text string
-	for _, weakness := range c.Weaknesses() {
-		text += ". This build's own constraint is weak: " + weakness.Error()
-		if errors.Is(weakness, policy.ErrAnyProcessor) {
-			text += ". 'claviger policy' adds Genoa and Turin to such a build. On Milan, add AMDCPU:milan in that command if you accept that risk"
+
+	standing := history.StandingOf(buildmatch.OfRecord(buildmatch.RecordOfQuote(quote)), failures)
+	found := explanation{lines: []string{standing.Says}, failures: standing.Failures}
+	switch standing.Status {
+	case buildmatch.Revoked:
+		found.lines = append(found.lines, "Run a build that the policy allows.")
+	case buildmatch.OtherMachines:
+		found.lines = append(found.lines, "Run it on a machine that meets the failed clauses, or ask the policy's approvers to accept this one.")
+	case buildmatch.NeverListed:
+		found.lines = append(found.lines, e.adviseAllowing(history, quote)...)
+	case buildmatch.Unknown:
+		found.lines = append(found.lines, "Before they allow it, the policy's approvers must check that it is a new build.")
+		if e.HowToAllow != "" {
+			found.lines = append(found.lines, e.HowToAllow)
+		} else if own, err := ownConstraint(quote); err == nil {
+			found.lines = append(found.lines, "Its measurements are "+tokensOf(own))
 		}
+		found.failures = withoutGuesses(failures)
 	}
-	if text == "" {
-		return ""
-	}
-	return text + ". In a policy, use the constraint that 'claviger here' or 'claviger measure' prints"
+	return found, standing.Status
 }
+
+func (e *Explainer) readFacts(ctx context.Context) (*attest.Quote, buildmatch.History, error) {
+	raw, err := e.TEE.Quote(ctx, [enclave.ReportDataSize]byte{})
+	if err != nil {
+		return nil, buildmatch.History{}, err
+	}
+	quote, err := attest.ParseEvidence(raw)
+	if err != nil {
+		return nil, buildmatch.History{}, err
+	}
+	p, err := e.Cluster.Policy(ctx, e.Constraint)
+	if err != nil {
+		return nil, buildmatch.History{}, err
+	}
+	events, err := govern.TraceOpen(&p)
+	return quote, buildmatch.History{Policy: &p, Events: events}, err
+}
+
+// withoutGuesses drops the hints of the entries for other code, because they advise to allow the build.
+func withoutGuesses(failures []api.Failure) []api.Failure {
+	if closest := refusal.DespiteListedCode(failures); len(closest) > 0 {
+		return closest
+	}
+	failures = slices.Clone(failures)
+	for i := range failures {
+		failures[i].Hint = ""
+	}
+	return failures
+}
+
+// adviseAllowing returns the command that allows a build which the policy has never listed, if that command would succeed.
+func (e *Explainer) adviseAllowing(history buildmatch.History, quote *attest.Quote) []string {
+	if e.HowToAllow != "" {
+		return []string{e.HowToAllow}
+	}
+	command := func(build string) string {
+		return fmt.Sprintf("  claviger policy allow %s %s --key %s", history.Policy.ID, build, e.keyFlag())
+	}
+	own, err := ownConstraint(quote)
+	if errors.Is(err, policy.ErrUnknownKernel) {
+		return []string{"Its approvers can allow it, with the constraint that 'claviger measure' prints for its image:", command("CONSTRAINT")}
+	}
+	if err != nil {
+		return nil
+	}
+	entry, err := govern.AlternativeOf(own)
+	if err != nil { // a debug build
+		return nil
+	}
+	inherited := history.InheritPins(entry)
+	if len(inherited.Undecided) > 0 {
+		return []string{fmt.Sprintf("Its approvers can allow it with 'claviger policy allow'. They must add the %s of its machine to %s",
+			strings.Join(inherited.Undecided, " and "), tokensOf(own))}
+	}
+	lines := []string{"Its approvers can allow it:", command(tokensOf(own))}
+	for _, weakness := range inherited.Entry.Weaknesses() {
+		lines = append(lines, fmt.Sprintf("That entry would be weak: %v.", weakness))
+	}
+	return lines
+}
+
+func ownConstraint(quote *attest.Quote) (policy.Constraint, error) {
+	const kernelHashes = false // an SEV-SNP guest cannot tell whether its measurement covers the kernel
+	return policy.Recommended(quote, kernelHashes)
+}
+
+// tokensOf returns a constraint without its default security level.
+func tokensOf(c policy.Constraint) string { return strings.Replace(c.String(), " SEC:STALE", "", 1) }

@@ -93,9 +93,7 @@ func newConnection(place *platform.Place, cluster *client.Client, policy string,
 		Policy:       policy,
 		Log:          log,
 		NewAddresses: "set CLAVIGER_ENDPOINTS",
-		AddHint: func(ctx context.Context, err error) error {
-			return startup.AddAdmissionHint(ctx, place, policy, err)
-		},
+		AddHint:      startup.NewExplainer(place, cluster, policy).Explain,
 	})
 }
 

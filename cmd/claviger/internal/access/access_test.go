@@ -100,7 +100,7 @@ func TestRespellingRevokesNothing(t *testing.T) {
 
 // TestEveryFieldChangesTheRights keeps a new field of a document from escaping the comparison.
 func TestEveryFieldChangesTheRights(t *testing.T) {
-	permitNothing := []string{".Policy", ".Allow.TDX.FirmwareOnly", ".Allow.SNP.FirmwareOnly", ".Allow.SNP.KernelHashes"}
+	permitNothing := []string{".Policy", ".Allow.Name", ".Allow.TDX.FirmwareOnly", ".Allow.SNP.FirmwareOnly", ".Allow.SNP.KernelHashes"}
 	var d govern.Document
 	fields := 0
 	visitFields(reflect.ValueOf(&d).Elem(), "", func(path string, field reflect.Value) {

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -47,7 +47,7 @@ func parseBuild(entry govern.Alternative) *build {
 		floors: map[string]int{},
 	}
 	var fields any
-	_ = json.Unmarshal([]byte(jsonText(entry)), &fields) // it is valid JSON
+	_ = json.Unmarshal([]byte(jsonText(entry.Unnamed())), &fields) // it is valid JSON
 	b.addCondition("", fields)
 	return b
 }
@@ -56,7 +56,7 @@ func (b *build) addCondition(name string, value any) {
 	switch value := value.(type) {
 	case map[string]any:
 		for field, inner := range value {
-			b.addCondition(conditionName(name, field), inner)
+			b.addCondition(buildmatch.FieldName(name, field), inner)
 		}
 	case []any:
 		for _, item := range value {
@@ -168,7 +168,7 @@ func (b *build) excludesProductOf(floor string) bool {
 // forOtherCode returns the conditions that an entry for other code should have too. Of its pins, only the presence matters.
 func (b *build) forOtherCode() *build {
 	pins := maps.Clone(b.pins)
-	maps.DeleteFunc(pins, func(name, _ string) bool { return slices.Contains(optionalPins, name) })
+	maps.DeleteFunc(pins, func(name, _ string) bool { return buildmatch.IsOptionalPin(name) })
 	floors := maps.Clone(b.floors)
 	delete(floors, "min_svn")
 	delete(floors, "min_guest_svn")
@@ -200,4 +200,13 @@ func (rights Rights) Lists(entry govern.Alternative) bool {
 func (rights Rights) Peers(entry govern.Alternative) Rights {
 	b := parseBuild(entry)
 	return rights.closestBuilds(b.isSameTEE).closestBuilds(b.isSameBuild, b.isSameImage, b.isSameTEE)
+}
+
+// InheritPins gives an entry each pin that it lacks, and that all the rights have. They must be its peers.
+func (rights Rights) InheritPins(entry govern.Alternative) buildmatch.Inherited {
+	var peers []govern.Alternative
+	for _, r := range rights {
+		peers = append(peers, r.Entry)
+	}
+	return buildmatch.InheritPins(entry, peers)
 }

@@ -8,14 +8,16 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// SameEntry reports whether two entries differ at most in the order of their lists and in the spelling of a period.
-func SameEntry(a, b govern.Alternative) bool { return canonicalEntry(a) == canonicalEntry(b) }
+// SameEntry reports whether two entries differ at most in their names, in the order of their lists and in the spelling of a period.
+func SameEntry(a, b govern.Alternative) bool {
+	return canonicalEntry(a.Unnamed()) == canonicalEntry(b.Unnamed())
+}
 
 // SameKey reports whether two public SSH keys differ at most in their comments.
 func SameKey(a, b string) bool { return withoutComment(a) == withoutComment(b) }
 
-// SameDocument reports whether replacing one document by the other would change nothing, not even the comment of a key.
-// Either may be nil.
+// SameDocument reports whether replacing one document by the other would change nothing, not even the name of a build or
+// the comment of a key. Either may be nil.
 func SameDocument(a, b *govern.Document) bool {
 	if a == nil || b == nil {
 		return a == b
@@ -79,6 +81,9 @@ func Differences(old, d *govern.Document) []string {
 	}
 	respelled := *old
 	respelled.Allow = spellLike(old.Allow, d.Allow, SameEntry)
+	for i := range respelled.Allow {
+		respelled.Allow[i].Name = old.Allow[i].Name
+	}
 	respelled.Approvers.Keys = spellLike(old.Approvers.Keys, d.Approvers.Keys, SameKey)
 	respelled.Writers = spellLike(old.Writers, d.Writers, SameKey)
 	lines := govern.Differences(&respelled, d)

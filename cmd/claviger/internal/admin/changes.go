@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -62,7 +62,8 @@ func Replace(which string, d *govern.Document, after api.ID) Change {
 	}
 }
 
-// Allow adds a build to the policy with the given name or id.
+// Allow adds a build to the policy with the given name or id. If the build has a name, all entries for its code get it. Otherwise
+// the build gets the name that its code has had.
 func Allow(which string, build govern.Alternative) Change {
 	return allowChosen(which, func([]govern.Event) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
 }
@@ -116,7 +117,6 @@ func allowChosen(which string, choose func(history []govern.Event) ([]govern.Alt
 		if err != nil {
 			return nil, err
 		}
-		var added []govern.Alternative
 		var remarks []string
 		for _, build := range builds {
 			entry, more, err := completeEntry(build, events)
@@ -124,14 +124,14 @@ func allowChosen(which string, choose func(history []govern.Event) ([]govern.Alt
 				return nil, err
 			}
 			remarks = append(remarks, more...)
+			d.Allow = spreadName(d.Allow, build)
 			if !hasEntry(d.Allow, entry) {
-				added = append(added, entry)
+				d.Allow = append(d.Allow, entry)
 			}
 		}
-		if len(added) == 0 {
+		if access.SameDocument(govern.InForce(events), &d) {
 			return nil, alreadySo(govern.Change, &p, events, strings.Join(append(remarks, "the policy already allows this"), "; "))
 		}
-		d.Allow = slices.Concat(d.Allow, added)
 		draft, err := s.draftChange(v, &p, events, &d)
 		if err != nil {
 			return nil, err

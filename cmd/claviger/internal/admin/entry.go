@@ -8,36 +8,40 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 var (
 	// entryStart matches the start of an entry of a document. The tokens of a constraint are in capitals, and have no braces.
-	entryStart = regexp.MustCompile(`^\s*(- +)?([a-z_]+: +)?\{`)
-	// auditBuildID matches the id by which 'claviger audit' tells builds apart.
-	auditBuildID = regexp.MustCompile(`^[0-9a-f]{16}$`)
+	entryStart = regexp.MustCompile(`^\s*(- +)?(name: |([a-z_]+: +)?\{)`)
+	// labelPattern matches what was meant as a name or an id. A longer word may be a measurement.
+	labelPattern = regexp.MustCompile(`^[^\s:{]{1,63}$`)
 )
 
-const whereToFindBuild = "'claviger audit POLICY' prints the command that revokes a build. You can also quote an entry of 'claviger policy show POLICY --document'"
+const whereToFindBuild = "Pass a name or an id from 'claviger policy show POLICY'. You can also quote an entry of its --document"
 
-// ParseBuildToRevoke is like ParseBuild, but also accepts an entry of a document.
-func ParseBuildToRevoke(text string) (govern.Alternative, error) {
-	if auditBuildID.MatchString(text) {
-		return govern.Alternative{}, cli.Usagef("%s looks like a build's id, but a policy lists measurements.\n%s", text, whereToFindBuild)
+// ParseTarget is like ParseBuild, but also accepts a name, an id, or an entry of a document.
+func ParseTarget(text string) (Target, error) {
+	if label := strings.TrimSpace(text); labelPattern.MatchString(label) {
+		if id := strings.ToLower(label); buildmatch.IsID(id) {
+			label = id
+		}
+		return Target{Label: label}, nil
 	}
 	if entryStart.MatchString(text) {
-		return parseEntry(text)
+		entry, err := parseEntry(text)
+		return Target{Build: entry}, err
 	}
 	// Discard the warnings of ParseBuild, which are about allowing a build.
 	build, _, err := ParseBuild("BUILD", text)
 	if err != nil {
-		return build, fmt.Errorf("%w\n%s", err, whereToFindBuild)
+		return Target{}, fmt.Errorf("%w\n%s", err, whereToFindBuild)
 	}
-	return build, nil
+	return Target{Build: build}, nil
 }
 
 // parseEntry parses one entry of a document's list of builds, with or without the list's dash.
@@ -52,7 +56,7 @@ func parseEntry(text string) (govern.Alternative, error) {
 	}
 	if !buildmatch.IdentifiesBuild(entry) {
 		return entry, cli.Usagef("this entry does not identify one build: pass all of its lines. " +
-			"To change the entry of a signer or of a firmware, edit the document and submit it with 'claviger policy propose'")
+			"To remove the entry of a signer or of a firmware, pass its id from 'claviger policy show POLICY'")
 	}
 	return entry, nil
 }
@@ -65,6 +69,9 @@ func ParseBuild(where, text string) (a govern.Alternative, warnings []string, er
 		return a, nil, cli.Usagef(
 			"%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints",
 			where)
+	}
+	if buildmatch.IsID(text) || govern.CheckBuildName(text) == nil {
+		return a, nil, cli.Usagef("%s is a name or an id, which never allows a build; use the measurements that 'claviger here' or 'claviger measure' prints", where)
 	}
 	c, err := userinput.ParseConstraint(where, text)
 	if err != nil {
@@ -99,9 +106,10 @@ func peersInHistory(build govern.Alternative, history []govern.Event) (peers acc
 	return peers
 }
 
-// completeEntry gives a build the pins and the firmware requirement that its peers in the policy share. The remarks tell the
-// approver of the pins, because BUILD does not show them.
+// completeEntry gives a build the pins and the firmware requirement that its peers in the policy share, and the name of its code.
+// The remarks tell the approver of the pins, because BUILD does not show them.
 func completeEntry(build govern.Alternative, history []govern.Event) (entry govern.Alternative, remarks []string, err error) {
+	build.Name = cmp.Or(build.Name, knownName(build, documentsOf(history)))
 	inherited := peersInHistory(build, history).InheritPins(build)
 	if len(inherited.Undecided) > 0 {
 		return build, nil, cli.Usagef("nothing was signed: the build has no %s, and the policy's comparable entries each have one, with different values.\n"+

@@ -5,7 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
+	"go.yaml.in/yaml/v3"
+
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -20,10 +21,14 @@ func TestPrintedEntriesCanBeRevoked(t *testing.T) {
 		{NitroTPM: &govern.NitroTPM{PCR4: "aa"}},
 		{Nitro: &govern.Nitro{PCR0: "aa", PCR1: "bb", PCR2: "cc"}},
 	} {
-		text, ok := buildmatch.RevokeArgument(entry)
-		got, err := ParseBuildToRevoke(text)
-		if !ok || err != nil || !reflect.DeepEqual(got, entry) || strings.Contains(text, "\n") {
-			t.Errorf("RevokeArgument = %q, %v, which parses as %s, %v; want one line that parses as the original entry", text, ok, &got, err)
+		entry.Name = "orders-1.4.2"
+		text, err := yaml.Marshal([]govern.Alternative{entry})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := ParseTarget(string(text))
+		if err != nil || !reflect.DeepEqual(got.Build, entry) {
+			t.Errorf("%q parses as %s, %v; want the original entry", text, &got.Build, err)
 		}
 	}
 }
@@ -31,19 +36,18 @@ func TestPrintedEntriesCanBeRevoked(t *testing.T) {
 func TestPastedBuildsAreReadOrExplained(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{"sgx: {enclave: aa}", "  - tdx: {mrtd: aa}\r\n    pcrs: {4: bb}\r\n"} {
-		if _, err := ParseBuildToRevoke(text); err != nil {
+		if _, err := ParseTarget(text); err != nil {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
 	for text, want := range map[string]string{
-		"212331a5b32228d1":  "claviger audit",
 		"TDs with MRTD aa":  "--document",
 		"{}":                "does not identify",
 		"tdx: {mrtd: aa}":   "does not identify",
 		"sgx: {signer: aa}": "does not identify",
 		"- sgx: {enclave: aa}\n- sgx: {enclave: bb}": "not one entry",
 	} {
-		_, err := ParseBuildToRevoke(text)
+		_, err := ParseTarget(text)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
 		}

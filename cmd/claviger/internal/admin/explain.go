@@ -23,7 +23,8 @@ func explainProposal(st *govern.Statement, history []govern.Event, level uint64)
 // DocumentRemarks returns what approvers must know about a document in addition to its description. old is nil for the first
 // document.
 func DocumentRemarks(old, d *govern.Document, level uint64) []string {
-	return slices.Concat(minSVNRemarks(old, d, level), firmwareRemarks(old, d), weaknessWarnings(d), adviseRotation(old, d))
+	return slices.Concat(describeNamedEntries(old, d), minSVNRemarks(old, d, level),
+		firmwareRemarks(old, d), weaknessWarnings(d), adviseRotation(old, d))
 }
 
 // documentWarnings returns those of DocumentRemarks that are warnings.

@@ -27,7 +27,7 @@ func firmwareRemarks(old, d *govern.Document) (says []string) {
 }
 
 // firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the
-// alternative in JSON, without the firmware's measurement.
+// alternative in JSON, without its name and the firmware's measurement.
 func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 	for _, a := range d.Allow {
 		var e firmware.Entry
@@ -45,7 +45,7 @@ func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 		default:
 			continue
 		}
-		raw, _ := json.Marshal(a) // cannot fail for this type
+		raw, _ := json.Marshal(a.Unnamed()) // cannot fail for this type
 		e.Build = string(raw)
 		entries = append(entries, e)
 	}

@@ -23,6 +23,7 @@ type Life struct {
 	Retired    uint64             `json:"retired"`
 	Disabled   uint64             `json:"disabled,omitempty"`
 	Says       []string           `json:"says"`
+	Builds     []ListedBuild      `json:"builds"`
 	Document   *govern.Document   `json:"document"`
 	History    []statementSummary `json:"history"` // oldest first
 	Open       []statementSummary `json:"open"`
@@ -123,6 +124,7 @@ func LifeOf(ctx context.Context, v *connect.View, p *api.Policy, events []govern
 		Retired:    p.Retired,
 		Disabled:   p.Disabled,
 		Says:       append(current.Describe(), weaknessWarnings(current)...),
+		Builds:     BuildsOf(current),
 		Document:   current,
 		History:    []statementSummary{},
 		Open:       []statementSummary{},

@@ -219,7 +219,7 @@ func (s *Session) passGate(ctx context.Context, v *connect.View, p *Plan, previe
 	p.Ends = append([]gate.Ending{}, verdict.Ends...)
 	p.Warnings = append(gate.Warnings{}, p.lasting...)
 	p.warn(verdict.Warnings.Only(gate.WarnBringsBack, gate.WarnWeakens, gate.WarnStillAllowed,
-		gate.WarnEarlierDocument, gate.WarnHistoryIncomplete)...)
+		gate.WarnMisleadingName, gate.WarnFirstName, gate.WarnEarlierDocument, gate.WarnHistoryIncomplete)...)
 	p.Warnings.Add(verdict.Warnings...)
 	if p.State == Unchanged {
 		p.reverted = g.GrantsFromOwnFiles()
@@ -251,6 +251,10 @@ func (s *Session) assess(ctx context.Context, v *connect.View, p *Plan) error {
 		return err
 	}
 	if p.Document != nil {
+		if p.Document.HasNames() && v.Now.Level < govern.LevelNames {
+			return errorf(CodeRefused, "nothing was signed: names of builds need feature level %d, and the cluster is at %d.\n"+
+				"Update all its nodes first, or leave the name out", govern.LevelNames, v.Now.Level)
+		}
 		p.warn(documentWarnings(p.InForce, p.Document)...)
 	}
 	p.warnOfRootChange()

@@ -204,5 +204,8 @@ func Inspect(ctx context.Context, v *connect.View, which string) (api.Policy, []
 		return p, nil, err
 	}
 	events, err := govern.Trace(&p)
+	if errors.Is(err, govern.ErrStatement) { // Client.Policy has accepted the statements, and it ignores only what is unknown
+		return p, nil, fmt.Errorf("%s has a statement that this release cannot show in full; update claviger: %w", p.Name, err)
+	}
 	return p, events, err
 }

@@ -5,33 +5,27 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Revoke removes every entry that has a build's measurements. It also makes the removals of the waiting proposals whose hashes
-// are in include.
-func Revoke(which string, build govern.Alternative, include ...string) Change {
+// Revoke removes every entry that a target selects. It also makes the removals of the waiting proposals whose hashes are in include.
+func Revoke(which string, target Target, include ...string) Change {
 	return func(ctx context.Context, s *Session, v *connect.View) (*Draft, error) {
 		p, events, err := Inspect(ctx, v, which)
 		if err != nil {
 			return nil, err
 		}
 		old := govern.InForce(events)
-		kept, cautions := withoutBuild(old.Allow, build)
+		selected := s.lookUp(ctx, target, &p, events)
+		kept, cautions := selected.removeFrom(old.Allow)
 		isListed := len(kept) < len(old.Allow)
-		if !isListed && !isRevoked(events, build) {
-			// The empty element makes Join end the last caution with a newline.
-			return nil, errorf(CodeNotListed, "no entry of %s has all these measurements, so nothing was revoked.\n%s"+
-				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
-				old.Policy, strings.Join(append(cautions.Lines(), ""), "\n"), which)
+		if !isListed && !selected.isRevoked(events) {
+			return nil, target.notListedError(which, old, cautions)
 		}
 
 		d := *old
@@ -54,10 +48,10 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 			}
 			remarks = append(remarks, remark)
 		}
-		d.Allow, cautions = withoutBuild(d.Allow, build)
+		d.Allow, cautions = selected.removeFrom(d.Allow)
 		warnings.Add(cautions...)
 		if access.SameDocument(old, &d) {
-			same := alreadySo(govern.Change, &p, events, append([]string{"the build has already been revoked"}, remarks...)...)
+			same := alreadySo(govern.Change, &p, events, append([]string{selected.subject + " has already been revoked"}, remarks...)...)
 			same.plan.warn(warnings...)
 			return nil, same
 		}
@@ -74,18 +68,6 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 	}
 }
 
-// isRevoked reports whether a policy once listed a build, and no entry can allow it now. A build that was never listed may be a
-// typing error, which must not look like a successful revocation.
-func isRevoked(history []govern.Event, build govern.Alternative) bool {
-	measurements := buildmatch.OfEntry(build)
-	lists := func(entry govern.Alternative) bool { return buildmatch.Compare(entry, measurements).PinsAll }
-	mayAllow := func(entry govern.Alternative) bool {
-		return buildmatch.Compare(entry, measurements).Verdict != buildmatch.Contradicts
-	}
-	wasListed := slices.ContainsFunc(history, func(e govern.Event) bool { return e.Document != nil && slices.ContainsFunc(e.Document.Allow, lists) })
-	return wasListed && !slices.ContainsFunc(govern.InForce(history).Allow, mayAllow)
-}
-
 // includeRemovals makes the removals of a waiting proposal in d, and returns a remark for the signer. It copies nothing else,
 // so that a revocation never grants anything.
 func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark string, err error) {
@@ -99,21 +81,4 @@ func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark stri
 			"Have it approved first, or make both changes in one document with 'claviger policy propose'")
 	}
 	return fmt.Sprintf("includes the removals of proposal %s, but nothing that it adds or replaces them with", govern.Hash(proposal.text)), nil
-}
-
-// withoutBuild returns the entries that do not match a build, and a caution for each of them that may still allow it.
-func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept []govern.Alternative, cautions gate.Warnings) {
-	for _, entry := range entries {
-		result := buildmatch.Compare(entry, buildmatch.OfEntry(build))
-		if result.PinsAll {
-			continue
-		}
-		kept = append(kept, entry)
-		if result.Verdict != buildmatch.Contradicts {
-			cautions.Addf(gate.WarnStillAllowed, "this remaining entry may still allow the build: %s", &entry)
-		} else if buildmatch.SameImage(entry, build) {
-			cautions.Addf(gate.WarnStillAllowed, "this remaining entry may allow the same image on other firmware or machines: %s", &entry)
-		}
-	}
-	return kept, cautions
 }

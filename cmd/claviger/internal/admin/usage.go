@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"

@@ -18,6 +18,7 @@ type planRequest struct {
 	Revoke   *string          `json:"revoke"`
 	Rotate   bool             `json:"rotate"`
 
+	Name    string   `json:"name"`
 	New     bool     `json:"new"`
 	After   *api.ID  `json:"after"`
 	Include []api.ID `json:"include"`
@@ -70,6 +71,8 @@ func (in *planRequest) check() error {
 		return invalidf("create takes neither after nor expires")
 	case in.New && in.Create == nil:
 		return invalidf("new goes only with create")
+	case in.Name != "" && in.Allow == nil:
+		return invalidf("name goes only with allow")
 	case len(in.Include) > 0 && in.Revoke == nil:
 		return invalidf("include goes only with revoke")
 	}
@@ -86,14 +89,18 @@ func (r *request) changeOf(in *planRequest) (change admin.Change, warnings []str
 		return admin.Replace(r.nameOrID(), d, *in.After), nil, err
 	case in.Allow != nil:
 		build, warnings, err := admin.ParseBuild("allow", *in.Allow)
+		if err != nil {
+			return nil, nil, err
+		}
+		build.Name, err = admin.ParseName("name", in.Name)
 		return admin.Allow(r.nameOrID(), build), warnings, err
 	case in.Revoke != nil:
 		var include []string
 		for _, hash := range in.Include {
 			include = append(include, hash.String())
 		}
-		build, err := admin.ParseBuildToRevoke(*in.Revoke)
-		return admin.Revoke(r.nameOrID(), build, include...), nil, err
+		target, err := admin.ParseTarget(*in.Revoke)
+		return admin.Revoke(r.nameOrID(), target, include...), nil, err
 	}
 	return admin.Rotate(r.nameOrID(), admin.Rotation{}), nil, nil
 }

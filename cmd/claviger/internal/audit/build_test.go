@@ -8,16 +8,22 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// sessionAfter returns a session whose policy has had these lists of entries.
+func sessionAfter(t *testing.T, documents ...[]govern.Alternative) *session {
+	s := newTestReader(t, nil, nil, "").session
+	for _, entries := range documents {
+		s.history = append(s.history, govern.Event{Number: uint64(len(s.history)), Statement: &govern.Statement{Document: &govern.Document{Allow: entries}}})
+		s.policy.Steps = append(s.policy.Steps, api.PolicyStep{})
+	}
+	return s
+}
+
 // describeBuild returns what the table says about a build, under a policy that has had these lists of entries.
 func describeBuild(t *testing.T, b api.Build, documents ...[]govern.Alternative) string {
 	t.Helper()
-	s := newTestReader(t, nil, nil, "").session
-	for _, entries := range documents {
-		s.history = append(s.history, govern.Event{Statement: &govern.Statement{Document: &govern.Document{Allow: entries}}})
-		s.policy.Steps = append(s.policy.Steps, api.PolicyStep{})
-	}
+	s := sessionAfter(t, documents...)
 	var text strings.Builder
-	if err := (&table{newBuilds: []api.Build{b}}).printNewBuilds(&text, s); err != nil {
+	if err := (&table{newBuilds: []line{{Build: b}}}).printNewBuilds(&text, s); err != nil {
 		t.Fatal(err)
 	}
 	return text.String()

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -72,7 +73,7 @@ func releaseLine(from api.AuditLine) (line, error) {
 		Outcome:    released,
 		PolicyID:   policyID,
 		Name:       record.Name,
-		BuildID:    buildID(build),
+		BuildID:    buildmatch.IDOfRecord(build),
 		Build:      build,
 		Machine:    record.Platform,
 		TCB:        record.Status,

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 )
 
 const (
@@ -24,7 +26,8 @@ type reader struct {
 	table   table
 	output  *outputFile // nil unless the lines are collected in a regular file
 
-	outageReported time.Time // zero while the cluster answers
+	lookedUpFor    map[string]bool // the ids of the builds that had appeared before the policy was last read
+	outageReported time.Time       // zero while the cluster answers
 }
 
 // follow prints new lines until ctx ends, or until an error occurs that needs a person.
@@ -89,10 +92,26 @@ func (r *reader) printNewLines(ctx context.Context) error {
 	if len(r.table.newBuilds) == 0 {
 		return nil
 	}
-	if err := r.session.lookUpPolicy(ctx); err != nil { // the build may have been allowed a moment ago
+	return r.table.printNewBuilds(r.streams.Out, r.session)
+}
+
+// lookUpIfNew reads the policy again if a build appears for the first time, because it may have been allowed a moment ago. Call it
+// before the cursor moves, so that an error loses no line.
+func (r *reader) lookUpIfNew(ctx context.Context, ids []string) error {
+	isNew := func(id string) bool { return id != "" && !r.lookedUpFor[id] }
+	if r.streams.JSON || !slices.ContainsFunc(ids, isNew) {
+		return nil
+	}
+	if err := r.session.lookUpPolicy(ctx); err != nil {
 		return err
 	}
-	return r.table.printNewBuilds(r.streams.Out, r.session)
+	if r.lookedUpFor == nil || len(r.lookedUpFor) > maxKnownBuilds {
+		r.lookedUpFor = map[string]bool{}
+	}
+	for _, id := range ids {
+		r.lookedUpFor[id] = true
+	}
+	return nil
 }
 
 func (r *reader) printReleases(ctx context.Context) error {
@@ -106,6 +125,13 @@ func (r *reader) printReleases(ctx context.Context) error {
 		}
 		lines, err := pageLines(page)
 		if err != nil {
+			return err
+		}
+		var ids []string
+		for _, l := range lines {
+			ids = append(ids, l.BuildID)
+		}
+		if err := r.lookUpIfNew(ctx, ids); err != nil {
 			return err
 		}
 		r.cursor.Trail = page.Next
@@ -136,6 +162,15 @@ func (r *reader) printRefusals(ctx context.Context) error {
 	if err := ctx.Err(); err != nil { // an interrupt makes the nodes look silent
 		return outageError{err}
 	}
+	var ids []string
+	for _, node := range nodes {
+		for _, row := range node.Rows {
+			ids = append(ids, buildmatch.IDOfRecord(row.Build))
+		}
+	}
+	if err := r.lookUpIfNew(ctx, ids); err != nil {
+		return err
+	}
 	lines := r.cursor.advanceRefusals(nodes, r.session.policyCreated())
 	return r.printAndSave(r.filter.selectRefusals(lines))
 }
@@ -163,5 +198,5 @@ func (r *reader) printLine(l line) error {
 	case r.streams.JSON:
 		return r.streams.PrintJSON(l)
 	}
-	return r.table.printLine(r.streams.Out, l)
+	return r.table.printLine(r.streams.Out, l, r.session)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -184,7 +185,8 @@ func TestSinceSaysWhatItHides(t *testing.T) {
 func TestNamesCannotForgeRows(t *testing.T) {
 	var out strings.Builder
 	const name = "db\n2027-01-01T00:00:00Z\treleased\r\x1b[2K\u202e"
-	if err := new(table).printLine(&out, refusalLine("a", api.AuditRefusal{Kind: "key", Name: name}, 1)); err != nil {
+	refusal := refusalLine("a", api.AuditRefusal{Kind: "key", Name: name}, 1)
+	if err := new(table).printLine(&out, refusal, sessionAfter(t, []govern.Alternative{})); err != nil {
 		t.Fatal(err)
 	}
 	if strings.Count(out.String(), "\n") != 2 || strings.ContainsAny(out.String(), "\t\r\x1b\u202e") {
@@ -198,15 +200,15 @@ func TestPodsAndSignersAreMatchedWithEntries(t *testing.T) {
 	}}
 	ids := map[string]bool{}
 	for want, b := range map[string]api.Build{
-		"entry 1": {TEE: "tdx", Measurement: "aa"},
-		"entry 2": {TEE: "tdx", Measurement: "aa", ConfigID: "01"},
-		"":        {TEE: "azure-tdx", Measurement: "aa"},
-		"entry 3 (if it satisfies that entry's signer)": {TEE: "sgx", Measurement: "aa"},
+		"matches entry 1":                     {TEE: "tdx", Measurement: "aa"},
+		"matches entry 2":                     {TEE: "tdx", Measurement: "aa", ConfigID: "01"},
+		"never listed":                        {TEE: "azure-tdx", Measurement: "aa"},
+		"if it satisfies that entry's signer": {TEE: "sgx", Measurement: "aa"},
 	} {
-		if got := matchingEntries(d, b); got != want || ids[buildID(b)] {
+		if got := describeBuild(t, b, d.Allow); !strings.Contains(got, want) || ids[buildmatch.IDOfRecord(b)] {
 			t.Errorf("%+v matches %q; want %q, and an id of its own", b, got, want)
 		}
-		ids[buildID(b)] = true
+		ids[buildmatch.IDOfRecord(b)] = true
 	}
 }
 

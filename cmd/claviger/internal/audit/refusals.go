@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -98,7 +99,7 @@ func refusalLine(slot string, row api.AuditRefusal, count uint64) line {
 		Outcome:   refused,
 		Kind:      row.Kind,
 		Name:      row.Name,
-		BuildID:   buildID(row.Build),
+		BuildID:   buildmatch.IDOfRecord(row.Build),
 		Build:     row.Build,
 		Machine:   row.Platform,
 		TCB:       row.Status,

@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -35,6 +36,8 @@ type session struct {
 	policy   api.Policy
 	history  []govern.Event // policy.Steps, parsed
 	lookedUp time.Time      // when policy was fetched
+
+	standings map[string]buildmatch.Standing // in history, by build
 
 	keyFile, grantFile string // one of them is set
 	grant              *grant // nil until authorize has succeeded
@@ -94,6 +97,7 @@ func (s *session) fetchPolicy(ctx context.Context) error {
 	s.policy = p
 	s.which = p.ID.String()
 	s.history = history
+	s.standings = nil
 	s.lookedUp = time.Now()
 	return nil
 }

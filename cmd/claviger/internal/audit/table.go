@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -18,15 +18,15 @@ const rowFormat = "%-20s  %-8s  %-16s  %-16.16s  %s"
 // maxKnownBuilds bounds the memory of a table that follows a flood of refusals. Beyond it, builds are described again.
 const maxKnownBuilds = 1 << 16
 
-// table prints lines for people. A row has only the id of its build, which is described once below the rows.
+// table prints lines for people. A row has only the name or id of its build, which is described once below the rows.
 type table struct {
 	hasHeading  bool
 	knownBuilds map[string]bool
-	newBuilds   []api.Build // not described yet
+	newBuilds   []line // one for each build that has not been described yet
 }
 
-func (t *table) printLine(w io.Writer, l line) error {
-	text := cli.OneLine(formatRow(l))
+func (t *table) printLine(w io.Writer, l line, s *session) error {
+	text := cli.OneLine(formatRow(l, s))
 	if !t.hasHeading {
 		t.hasHeading = true
 		text = fmt.Sprintf(rowFormat, "TIME", "OUTCOME", "BUILD", "MACHINE", "REQUEST") + "\n" + text
@@ -36,13 +36,13 @@ func (t *table) printLine(w io.Writer, l line) error {
 	}
 	if l.Outcome != gap && !t.knownBuilds[l.BuildID] {
 		t.knownBuilds[l.BuildID] = true
-		t.newBuilds = append(t.newBuilds, l.Build)
+		t.newBuilds = append(t.newBuilds, l)
 	}
 	_, err := fmt.Fprintln(w, text)
 	return err
 }
 
-func formatRow(l line) string {
+func formatRow(l line, s *session) string {
 	if l.Outcome == gap {
 		return fmt.Sprintf("%-20s  %-8s  %s", "-", "GAP", l.Detail)
 	}
@@ -53,7 +53,7 @@ func formatRow(l line) string {
 	if l.Outcome == refused {
 		request += ": " + describeRefusal(l)
 	}
-	return fmt.Sprintf(rowFormat, l.Time.Format(time.RFC3339), l.Outcome, l.BuildID, l.Machine, request)
+	return fmt.Sprintf(rowFormat, l.Time.Format(time.RFC3339), l.Outcome, s.standingOf(l).Label(), l.Machine, request)
 }
 
 func describeRequest(l line) string {
@@ -89,8 +89,18 @@ func describeRefusal(l line) string {
 // printNewBuilds describes the builds that have appeared since the last call.
 func (t *table) printNewBuilds(w io.Writer, s *session) error {
 	var text strings.Builder
-	for _, b := range t.newBuilds {
-		fmt.Fprintf(&text, "\nBuild %s (%s) %s.\n", buildID(b), cli.OneLine(b.TEE), s.describeStanding(b))
+	for _, l := range t.newBuilds {
+		b := l.Build
+		standing := s.standingOf(l)
+		fmt.Fprintf(&text, "\n%s.\n", standing.Says)
+		if standing.Status == buildmatch.Revoked {
+			cli.Rows{W: &text}.Add("  REVOKED", "at %s", standing.RevokedAt.Format(time.RFC3339))
+		}
+		id := standing.ID
+		if id != l.BuildID {
+			id += ", and " + l.BuildID + " with the registers that the entry leaves open"
+		}
+		cli.Rows{W: &text}.Add("  id", "%s (%s)", id, cli.OneLine(b.TEE))
 		for _, r := range buildmatch.Registers(b) {
 			if !r.IsZero() {
 				cli.Rows{W: &text}.Add("  "+r.Name, "%s", r.Value)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -91,6 +92,11 @@ func (p *Pager) Read(ctx context.Context, cursor string) (Page, error) {
 		}
 	}
 	return page, nil
+}
+
+// History returns the policy as Open has read it.
+func (p *Pager) History() buildmatch.History {
+	return buildmatch.History{Policy: &p.session.policy, Events: p.session.history}
 }
 
 // advanceCursor returns the lines of the next page, and moves the cursor past them.

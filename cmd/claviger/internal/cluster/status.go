@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
 
 	"github.com/spf13/cobra"
 
@@ -17,11 +18,14 @@ func clusterStatusCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var voters int
 	var keyFile string
-	var pin bool
+	var pin, check bool
 	cmd := &cobra.Command{
 		Use: "status [DIR]", Short: "Show the cluster's id, epoch, policy, log and members",
 		Long: `Attests a node of the pinned cluster and shows the cluster's state. The manifest, identity key, log head and node policy are verified.
 The member list comes from that node, and replication lag from the leader. Only members that answer count towards fault tolerance.
+
+The first line is a verdict: healthy, degraded or down. The exit code is 0 whenever a node answers. With --check, it is 1 unless
+the verdict is healthy.
 
 The output also counts the keys that a provider's firmware update would destroy and the policies that it would block. --key lists them.
 
@@ -41,7 +45,7 @@ before the current epoch and node policy. Do not redirect the output to the file
 				cluster.Cluster = args[0]
 			}
 			if pin {
-				if err := cli.Unused(cmd, "with --pin", "key"); err != nil {
+				if err := cli.Unused(cmd, "with --pin", "key", "check"); err != nil {
 					return err
 				}
 			}
@@ -61,18 +65,28 @@ before the current epoch and node policy. Do not redirect the output to the file
 			if pin {
 				return printCurrentFile(cmd.Context(), &cluster)
 			}
-			return cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+			var verdict clusterstatus.Verdict
+			err := cluster.WithAnyMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				status := clusterstatus.Status(ctx, v)
 				if operator != nil {
 					status.ListFirmware(ctx, &cluster, operator)
 				}
-				return s.Print(status, status.Write)
+				if err := s.Print(status, status.Write); err != nil {
+					return err
+				}
+				verdict = status.Verdict
+				return nil
 			})
+			if err == nil && check && verdict.Grade != clusterstatus.Healthy {
+				return errors.New("the cluster is " + verdict.Grade)
+			}
+			return err
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().IntVar(&voters, "wait", 0, "wait until this `number` of nodes vote and answer")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with one operator's secret key, to see which keys depend on a firmware")
+	cmd.Flags().BoolVar(&check, "check", false, "exit with code 1 unless the cluster is healthy")
 	cmd.Flags().BoolVar(&pin, "pin", false, "print only a cluster file with the current epoch and node policy as minimums")
 	return cmd
 }

@@ -22,6 +22,7 @@ import (
 // View is the status of a cluster: its state as one member reports it, preferably the leader, together with the health of
 // each member. It is the output of 'cluster status'.
 type View struct {
+	Verdict Verdict `json:"verdict"`
 	api.Cluster
 	Answering []string `json:"answering,omitempty"` // slots of the members that answer
 	// Majority is nil while the cluster has a leader. Otherwise it says whether a quorum of the voters is still available.
@@ -66,6 +67,7 @@ func Status(ctx context.Context, v *connect.View) *View {
 	case !slices.ContainsFunc(status.Members, isAnsweringLeader):
 		status.Majority = new(true) // there is a quorum, but no leader
 	}
+	status.Verdict = status.judge()
 	return status
 }
 
@@ -331,6 +333,7 @@ func (c *View) staleCollateralDays(now time.Time) int {
 // Write prints the status as a table.
 func (c *View) Write(w io.Writer) {
 	table := cli.Rows{W: w}
+	table.Add("verdict", "%s", c.Verdict)
 	table.Add("cluster", "%s", c.ClusterID)
 	ended := ""
 	if c.Ended {
@@ -384,7 +387,7 @@ func (c *View) Write(w io.Writer) {
 	c.FirmwareRisk.write(table)
 
 	for i, m := range c.Members {
-		writeMember(table, m, c.HasStopped(m.Slot))
+		writeMember(table, m, c.HasStopped(m.Slot), c.Health[i].Node.Release)
 		c.Health[i].write(table, c.clusterTime())
 	}
 	for _, t := range c.Tickets {
@@ -437,7 +440,7 @@ func (c *View) writeVoters(table cli.Rows) {
 	}
 }
 
-func writeMember(table cli.Rows, m api.Member, hasStopped bool) {
+func writeMember(table cli.Rows, m api.Member, hasStopped bool, release string) {
 	role := "nonvoter"
 	switch {
 	case m.Leader:
@@ -458,7 +461,10 @@ func writeMember(table cli.Rows, m api.Member, hasStopped bool) {
 	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s",
 		role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
 	table.Add("", "          %s", BuildText(m.Build()))
-	table.Add("", "          TCB %s at its admission, feature level %d", m.TCBStatus, m.Level)
+	if release != "" {
+		release = ", release " + cli.OneLine(release)
+	}
+	table.Add("", "          TCB %s at its admission, feature level %d%s", m.TCBStatus, m.Level, release)
 }
 
 // writeWaiting prints the nodes that have asked a leader for a slot, and that need a join ticket.

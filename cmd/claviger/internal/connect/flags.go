@@ -327,6 +327,11 @@ func (f *ImageFlags) Register(cmd *cobra.Command) {
 	flags.Uint16Var(&f.Image.SVN, "svn", 0, "security version of the image (sgx)")
 	flags.BoolVar(&f.Image.Debug, "debug-enclave", false, "launch the image in debug mode, as a host could")
 	flags.BoolVar(&f.OutOfDate, "out-of-date-tcb", false, "simulate a machine with outdated firmware")
+	CompleteKind(cmd)
+}
+
+// CompleteKind lets the shell complete a flag --kind with the kinds of simulated enclaves.
+func CompleteKind(cmd *cobra.Command) {
 	cli.Choices(cmd, "kind", string(enclave.SGX), string(enclave.TDX), string(enclave.SNP), string(enclave.AzureSNP), string(enclave.AzureTDX),
 		string(enclave.NitroTPM), string(enclave.Nitro))
 }

@@ -125,6 +125,8 @@ func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 		Health  []clusterstatus.MemberHealth `json:"health"`
 		Now     time.Time                    `json:"now"` // the cluster's time, which may be simulated
 
+		Weaknesses []string `json:"node_policy_weaknesses,omitempty"`
+
 		Operators []string `json:"operators"` // public keys, hex
 		Threshold uint64   `json:"threshold"`
 
@@ -149,6 +151,10 @@ func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 		out.Cluster = clusterstatus.Status(ctx, v)
 		if r.operator != nil {
 			out.Cluster.ListFirmware(ctx, &r.Cluster, r.operator)
+		}
+		out.Weaknesses = nil
+		for _, text := range out.Cluster.NodePolicyNow {
+			out.Weaknesses = append(out.Weaknesses, clusterstatus.WeaknessWarnings(text)...)
 		}
 		out.Health = out.Cluster.Health
 		out.Now = v.Target.Now()

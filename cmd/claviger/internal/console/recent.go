@@ -35,6 +35,7 @@ type event struct {
 	Build    string `json:"build,omitempty"`    // the measurements of a build that a policy has refused
 	Unlisted bool   `json:"unlisted,omitempty"` // the only fault is that the policy does not list Build
 	Policy   string `json:"policy,omitempty"`   // the name of the policy in Constraint, from the cluster's verified response
+	Standing string `json:"standing,omitempty"` // what that policy says of Build
 	Command  string `json:"command,omitempty"`  // the console's own command that proposes Build
 }
 
@@ -134,12 +135,20 @@ func sanitizeEvents(list []event, slot string) (all []event) {
 			Code:       sanitizeText(e.Code, maxNameText),
 			Stage:      sanitizeText(e.Stage, maxNameText),
 			Means:      keyRefusals[api.Code(e.Code)],
-			Reason:     sanitizeText(e.Reason, 2*maxReasonText),
+			Reason:     cutAtWord(sanitizeText(e.Reason, 2*maxReasonText)),
 			Build:      sanitizeText(e.Build, maxBuildText),
 			Unlisted:   e.Unlisted,
 		})
 	}
 	return all
+}
+
+// cutAtWord drops the last word of a text that sanitizeText has cut. A part of a hash looks like another hash.
+func cutAtWord(text string) string {
+	if end := strings.LastIndexByte(text, ' '); end > 0 && strings.HasSuffix(text, "…") {
+		return text[:end] + " …"
+	}
+	return text
 }
 
 // refusedCalls returns the last refusal of each project as an event.

@@ -2,14 +2,12 @@ package console
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -58,53 +56,28 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 			}
 			for _, e := range events {
 				e.Policy = p.Name
-				e.Command = allowCommand(e, history, v.SameCluster)
+				explainRefusal(e, buildmatch.History{Policy: &p, Events: history}, v.SameCluster)
 			}
 		}
 		return nil
 	})
 }
 
-// allowCommand returns the command that proposes to allow a refused build, or "" if that would be a guess. It also returns ""
-// for a build that the policy has ever listed: either that build was allowed after the refusal, or it was revoked on purpose.
-func allowCommand(e *event, history []govern.Event, sameCluster string) string {
-	if !e.Unlisted || e.Code != string(api.CodePolicyDenied) {
-		return ""
-	}
+// explainRefusal adds to an event what the policy says of its refused build, and the command that would allow a new one.
+func explainRefusal(e *event, history buildmatch.History, sameCluster string) {
 	build, err := constraints.ParseConstraint(e.Build)
+	if err != nil || e.Code != string(api.CodePolicyDenied) {
+		return
+	}
+	entry, err := govern.AlternativeOf(build)
 	if err != nil {
-		return ""
+		return
 	}
-	if _, err := govern.AlternativeOf(build); err != nil {
-		return ""
+	standing := history.StandingOf(buildmatch.OfEntry(entry), nil)
+	if standing.Status != buildmatch.Listed { // the event lacks the machine, and the build may have been allowed since
+		e.Standing = standing.Says
 	}
-	if slices.ContainsFunc(history, func(past govern.Event) bool { return listsBuild(past.Document, build) }) {
-		return ""
+	if e.Unlisted && standing.Status == buildmatch.NeverListed && len(history.InheritPins(entry).Undecided) == 0 {
+		e.Command = fmt.Sprintf("claviger policy allow %s %s --key YOUR_KEY%s", remedy.Word(e.Policy), remedy.Word(build.String()), sameCluster)
 	}
-	if current := govern.InForce(history); current == nil || slices.ContainsFunc(current.Allow, restrictsPlatform) {
-		return ""
-	}
-	return fmt.Sprintf("claviger policy allow %s %s --key YOUR_KEY%s", remedy.Word(e.Policy), remedy.Word(build.String()), sameCluster)
-}
-
-// restrictsPlatform reports whether an entry demands more than a build. A new entry for a build alone would be weaker.
-func restrictsPlatform(entry govern.Alternative) bool {
-	pinsMachine := entry.TDX != nil && (entry.TDX.RTMR0 != "" || entry.TDX.ConfigID != "")
-	pinsRole := entry.Nitro != nil && entry.Nitro.PCR3 != ""
-	return entry.TCB != nil || pinsMachine || pinsRole
-}
-
-var measurementValue = regexp.MustCompile(`[0-9a-f]{64,}`)
-
-// listsBuild reports whether one entry of the document has all of the build's measurements. The document may be nil.
-func listsBuild(d *govern.Document, build constraints.Constraint) bool {
-	if d == nil {
-		return false
-	}
-	measurements := measurementValue.FindAllString(build.String(), -1)
-	return slices.ContainsFunc(d.Allow, func(entry govern.Alternative) bool {
-		fields, _ := json.Marshal(entry) // cannot fail: an entry has only strings, numbers and lists
-		isMissing := func(value string) bool { return !strings.Contains(string(fields), value) }
-		return !slices.ContainsFunc(measurements, isMissing)
-	})
 }

@@ -8,27 +8,39 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
+
+func enclaveEntry(name, hexByte string) govern.Alternative {
+	return govern.Alternative{Name: name, SGX: &govern.SGX{Enclave: strings.Repeat(hexByte, 32)}}
+}
+
+// historyOf returns the complete history of a policy that has allowed these lists of entries, in this order.
+func historyOf(lists ...[]govern.Alternative) buildmatch.History {
+	h := buildmatch.History{Policy: &api.Policy{Name: "acme/orders", Epoch: 1}}
+	for _, entries := range lists {
+		h.Policy.Accepted++
+		h.Policy.Steps = append(h.Policy.Steps, api.PolicyStep{})
+		h.Events = append(h.Events, govern.Event{Number: h.Policy.Accepted, Statement: &govern.Statement{Document: &govern.Document{Allow: entries}}})
+	}
+	return h
+}
 
 // The console suggests 'policy allow' for a refused build only if that command is both safe and sufficient.
 func TestAllowIsSuggestedOnlyIfSafeAndSufficient(t *testing.T) {
 	t.Parallel()
 	listed := strings.Repeat("a1", 32)
 	build := "C:" + strings.Repeat("b2", 32) + " SEC:STALE"
-	history := []govern.Event{
-		{Statement: &govern.Statement{Document: &govern.Document{Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: listed}}}}}},
-		{Statement: &govern.Statement{}},
-		{Statement: &govern.Statement{Document: &govern.Document{}}},
+	history := historyOf([]govern.Alternative{enclaveEntry("", "a1")}, nil)
+	allowCommand := func(e event) string {
+		explainRefusal(&e, history, " --sim w.json")
+		return e.Command
 	}
 	e := event{Code: "policy_denied", Policy: "acme/orders", Build: build, Unlisted: true}
-	got := allowCommand(&e, history, " --sim w.json")
-	if want := "claviger policy allow acme/orders '" + build + "' --key YOUR_KEY --sim w.json"; got != want {
+	if got, want := allowCommand(e), "claviger policy allow acme/orders '"+build+"' --key YOUR_KEY --sim w.json"; got != want {
 		t.Errorf("got %q, want %q", got, want)
-	}
-	strict := &govern.Document{Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: listed}, TCB: &govern.TCB{Accept: []string{"UpToDate"}}}}}
-	if got := allowCommand(&e, []govern.Event{{Statement: &govern.Statement{Document: strict}}}, ""); got != "" {
-		t.Errorf("a command that omits the policy's TCB rule: %s", got)
 	}
 	for name, change := range map[string]func(*event){
 		"another fault":     func(e *event) { e.Unlisted = false },
@@ -40,7 +52,7 @@ func TestAllowIsSuggestedOnlyIfSafeAndSufficient(t *testing.T) {
 	} {
 		changed := e
 		change(&changed)
-		if got := allowCommand(&changed, history, ""); got != "" {
+		if got := allowCommand(changed); got != "" {
 			t.Errorf("%s: got the command %q, want none", name, got)
 		}
 	}

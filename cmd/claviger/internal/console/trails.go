@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/audit"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -21,16 +22,20 @@ import (
 // refreshes at first.
 const trailBudget = 5 * time.Second
 
+// maxTrailEvents is how many releases and how many refusals of each policy the console remembers for its filter.
+const maxTrailEvents = 1000
+
 // trails holds the ends of the audit trails of the teams' policies.
 type trails struct {
 	mu       sync.Mutex // held during a whole refresh
 	byPolicy map[api.ID]*trailTail
 }
 
-// trailTail is the end of one audit trail. Each list has up to maxEvents elements, with the newest last.
+// trailTail is the end of one audit trail. Its lists are bounded, and have the newest element last.
 type trailTail struct {
 	policy  api.PolicyLine
-	source  audit.Trail // without Client and Now
+	source  audit.Trail        // without Client and Now
+	history buildmatch.History // as of the last visit
 	cursor  string
 	visited time.Time
 	denied  bool   // the key is not an approver's; asked again only after the policy has changed
@@ -45,7 +50,18 @@ type trailEvent struct {
 	trailSubject
 	Time  time.Time `json:"time"`
 	Count uint64    `json:"count,omitempty"`
+
+	// These depend on the policy's present state, so only a view has them.
+	Label    string `json:"label"`           // the name of the build, or else the id of its entry or its own
+	Standing string `json:"standing"`        // what the policy says of the build
+	Entry    int    `json:"entry,omitempty"` // the number of the entry in force that has the build's code
+	Revoked  bool   `json:"revoked,omitempty"`
+
+	measurements api.Build
 }
+
+// trailFilter selects the events whose policy and build contain these texts.
+type trailFilter struct{ policy, build string }
 
 // trailSubject is what equal refusals have in common.
 type trailSubject struct {
@@ -61,6 +77,7 @@ type trailSubject struct {
 // trailsView is the audit trails on the page. Gaps and Unread map a text to the policies that it concerns.
 type trailsView struct {
 	Readable int                 `json:"readable"` // how many policies have not denied the key
+	Complete []string            `json:"complete"` // the policies whose trails were read to their end
 	Releases []trailEvent        `json:"releases"`
 	Refusals []trailEvent        `json:"refusals"`
 	Gaps     map[string][]string `json:"gaps"`
@@ -69,6 +86,7 @@ type trailsView struct {
 
 // getTrails reads what is new in the trails, and returns their newest lines.
 func (r *consoleReader) getTrails(req *http.Request) (any, error) {
+	filter := trailFilter{policy: req.URL.Query().Get("policy"), build: req.URL.Query().Get("build")}
 	r.trails.mu.Lock()
 	defer r.trails.mu.Unlock()
 	if err := r.listTrails(req.Context()); err != nil {
@@ -76,7 +94,7 @@ func (r *consoleReader) getTrails(req *http.Request) (any, error) {
 	}
 	tails := slices.SortedFunc(maps.Values(r.trails.byPolicy), func(a, b *trailTail) int { return a.visited.Compare(b.visited) })
 	if len(tails) == 0 {
-		return viewOfTrails(nil), nil
+		return viewOfTrails(nil, filter), nil
 	}
 	target, err := r.Cluster.Open()
 	if err != nil {
@@ -94,7 +112,7 @@ func (r *consoleReader) getTrails(req *http.Request) (any, error) {
 		}
 		return nil
 	})
-	return viewOfTrails(tails), err
+	return viewOfTrails(tails, filter), err
 }
 
 // listTrails makes r.trails match the teams' present policies.
@@ -135,6 +153,7 @@ func (t *trailTail) readToEnd(ctx context.Context, source audit.Trail, deadline 
 	if err != nil {
 		return err
 	}
+	t.history = pager.History()
 	for {
 		page, err := pager.Read(ctx, t.cursor)
 		if err != nil {
@@ -171,8 +190,8 @@ func isNoApprover(err error) bool {
 
 func (t *trailTail) addPage(page audit.Page) {
 	t.cursor = page.Next
-	for _, l := range keepLast(page.Lines) {
-		t.releases = keepLast(append(t.releases, trailEventOf(l)))
+	for _, l := range keepLast(page.Lines, maxTrailEvents) {
+		t.releases = keepLast(append(t.releases, trailEventOf(l)), maxTrailEvents)
 	}
 	for _, l := range page.Refusals {
 		e := trailEventOf(l)
@@ -181,16 +200,45 @@ func (t *trailTail) addPage(page audit.Page) {
 			e.Time = latest(e.Time, t.refusals[at].Time)
 			t.refusals = slices.Delete(t.refusals, at, at+1)
 		}
-		t.refusals = keepLast(append(t.refusals, e))
+		t.refusals = keepLast(append(t.refusals, e), maxTrailEvents)
 	}
 	t.gaps = slices.DeleteFunc(t.gaps, audit.Line.IsOutage)
-	t.gaps = keepLast(append(t.gaps, page.Gaps...))
+	t.gaps = keepLast(append(t.gaps, page.Gaps...), maxEvents)
 }
 
-func keepLast[T any](list []T) []T { return list[max(0, len(list)-maxEvents):] }
+func keepLast[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
+
+// selectEvents returns the newest events of one of the tail's lists that pass a filter, with the standing of their builds.
+func (t *trailTail) selectEvents(list []trailEvent, filter trailFilter) (selected []trailEvent) {
+	if !strings.Contains(t.policy.Name, filter.policy) {
+		return nil
+	}
+	standings := map[string]buildmatch.Standing{}
+	for _, e := range slices.Backward(list) {
+		key := fmt.Sprint(e.measurements)
+		standing, known := standings[key]
+		if !known {
+			standing = t.history.StandingOf(buildmatch.OfRecord(e.measurements), nil)
+			standings[key] = standing
+		}
+		if !strings.Contains(standing.Name+" "+standing.ID+" "+e.Build, filter.build) {
+			continue
+		}
+		e.Label = standing.Label()
+		e.Standing = standing.Says
+		e.Entry = standing.Entry
+		e.Revoked = standing.Status == buildmatch.Revoked
+		selected = append(selected, e)
+		if len(selected) == maxEvents {
+			break
+		}
+	}
+	slices.Reverse(selected)
+	return selected
+}
 
 func trailEventOf(l audit.Line) trailEvent {
-	return trailEvent{Time: l.Time, Count: l.Count, trailSubject: trailSubject{
+	return trailEvent{Time: l.Time, Count: l.Count, measurements: l.Build, trailSubject: trailSubject{
 		Policy:  l.Policy,
 		Request: sanitizeText(l.Request(), maxReasonText),
 		Build:   l.BuildID,
@@ -201,8 +249,8 @@ func trailEventOf(l audit.Line) trailEvent {
 	}}
 }
 
-func viewOfTrails(tails []*trailTail) trailsView {
-	view := trailsView{Gaps: map[string][]string{}, Unread: map[string][]string{}}
+func viewOfTrails(tails []*trailTail, filter trailFilter) trailsView {
+	view := trailsView{Complete: []string{}, Gaps: map[string][]string{}, Unread: map[string][]string{}}
 	slices.SortFunc(tails, func(a, b *trailTail) int { return strings.Compare(a.policy.Name, b.policy.Name) })
 	for _, t := range tails {
 		if !t.denied {
@@ -210,13 +258,15 @@ func viewOfTrails(tails []*trailTail) trailsView {
 		}
 		if t.problem != "" {
 			view.Unread[t.problem] = append(view.Unread[t.problem], t.policy.Name)
+		} else {
+			view.Complete = append(view.Complete, t.policy.Name)
 		}
 		for _, gap := range t.gaps {
 			detail := sanitizeText(gap.Detail, maxReasonText)
 			view.Gaps[detail] = slices.Compact(append(view.Gaps[detail], t.policy.Name))
 		}
-		view.Releases = append(view.Releases, t.releases...)
-		view.Refusals = append(view.Refusals, t.refusals...)
+		view.Releases = append(view.Releases, t.selectEvents(t.releases, filter)...)
+		view.Refusals = append(view.Refusals, t.selectEvents(t.refusals, filter)...)
 	}
 	view.Releases = newestTrailEvents(view.Releases)
 	view.Refusals = newestTrailEvents(view.Refusals)
@@ -226,7 +276,7 @@ func viewOfTrails(tails []*trailTail) trailsView {
 // newestTrailEvents returns the newest events first. Within one second, the order of the trail decides.
 func newestTrailEvents(list []trailEvent) []trailEvent {
 	slices.SortStableFunc(list, func(a, b trailEvent) int { return a.Time.Compare(b.Time) })
-	newest := append([]trailEvent{}, keepLast(list)...)
+	newest := append([]trailEvent{}, keepLast(list, maxEvents)...)
 	slices.Reverse(newest)
 	return newest
 }

@@ -9,26 +9,51 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/audit"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 func TestTrailKeepsItsNewestLines(t *testing.T) {
 	t.Parallel()
-	tail := &trailTail{}
+	tail := &trailTail{history: historyOf(nil)}
 	refusal := audit.Line{Kind: "key", Code: api.CodePolicyDenied, Count: 2}
 	tail.addPage(audit.Page{Gaps: []audit.Line{{Reason: "node_silent", Detail: "silent"}, {Reason: api.GapEvicted, Detail: "evicted"}}})
-	for i := range 100 {
+	for i := range 2 * maxTrailEvents {
 		release := audit.Line{BuildID: fmt.Sprint(i), Time: time.Unix(int64(i/10), 0)}
 		tail.addPage(audit.Page{Lines: []audit.Line{release}, Refusals: []audit.Line{refusal}})
 	}
-	view := viewOfTrails([]*trailTail{tail})
-	if len(tail.releases) != maxEvents || view.Releases[0].Build != "99" {
-		t.Errorf("%d releases are kept, and %s is shown first; want %d and 99", len(tail.releases), view.Releases[0].Build, maxEvents)
+	view := viewOfTrails([]*trailTail{tail}, trailFilter{})
+	if len(tail.releases) != maxTrailEvents || view.Releases[0].Build != "1999" {
+		t.Errorf("%d releases are kept, and %s is shown first; want %d and 1999", len(tail.releases), view.Releases[0].Build, maxTrailEvents)
 	}
-	if len(view.Refusals) != 1 || view.Refusals[0].Count != 200 {
-		t.Errorf("equal refusals are shown as %+v, want one with the count 200", view.Refusals)
+	if len(view.Refusals) != 1 || view.Refusals[0].Count != 4000 {
+		t.Errorf("equal refusals are shown as %+v, want one with the count 4000", view.Refusals)
 	}
 	if gaps := slices.Sorted(maps.Keys(view.Gaps)); !slices.Equal(gaps, []string{"evicted"}) {
 		t.Errorf("the gaps are %q after the node has answered again, want only the eviction", gaps)
+	}
+}
+
+func TestFilterFindsAnOlderBuildByName(t *testing.T) {
+	t.Parallel()
+	old, current := enclaveEntry("orders-1", "a1"), enclaveEntry("orders-2", "b2")
+	tail := &trailTail{policy: api.PolicyLine{Name: "acme/orders"}, history: historyOf([]govern.Alternative{old}, []govern.Alternative{current})}
+	releaseTo := func(entry govern.Alternative) audit.Page {
+		return audit.Page{Lines: []audit.Line{{Build: api.Build{TEE: "sgx", Measurement: entry.SGX.Enclave}}}}
+	}
+	tail.addPage(releaseTo(old))
+	for range 2 * maxEvents {
+		tail.addPage(releaseTo(current))
+	}
+	found := viewOfTrails([]*trailTail{tail}, trailFilter{policy: "orders", build: "orders-1"}).Releases
+	if len(found) != 1 || found[0].Label != "orders-1" || !found[0].Revoked {
+		t.Errorf("got %+v, want the one release to the revoked build", found)
+	}
+	found = viewOfTrails([]*trailTail{tail}, trailFilter{build: "b2b2"}).Releases
+	if len(found) != maxEvents || found[0].Entry != 1 {
+		t.Errorf("got %+v, want %d releases that lead to entry 1", found, maxEvents)
+	}
+	if found = viewOfTrails([]*trailTail{tail}, trailFilter{policy: "billing"}).Releases; len(found) != 0 {
+		t.Errorf("got %+v for another policy, want nothing", found)
 	}
 }
 
@@ -38,7 +63,7 @@ func TestUnreadTrailsAreNamed(t *testing.T) {
 	late.recordOutcome(late.readToEnd(t.Context(), audit.Trail{}, time.Time{}))
 	denied := &trailTail{policy: api.PolicyLine{Name: "acme/theirs"}, releases: make([]trailEvent, 1)}
 	denied.recordOutcome(&api.Problem{Code: api.CodeStatement, Stage: "signatures"})
-	view := viewOfTrails([]*trailTail{late, denied})
+	view := viewOfTrails([]*trailTail{late, denied}, trailFilter{})
 	if view.Readable != 1 || len(view.Unread) != 2 || len(view.Releases) != 0 {
 		t.Errorf("got %+v, want one readable policy, a remark on each, and no line of the denied one", view)
 	}

@@ -233,6 +233,7 @@ func (g *Gate) Check(r Request) *Verdict {
 	c := g.newCheck(r)
 	c.warnOfMissingRecords()
 	c.warnOfLoneVoter()
+	c.checkNames()
 	if c.History == nil {
 		c.checkCreation()
 		return &c.Verdict

@@ -6,9 +6,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/history"
-	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -78,12 +77,11 @@ func (c *check) isOnlyUndoneNow(removal history.Removal) bool {
 
 func (c *check) adviseRevocation(removal history.Removal) string {
 	expires := c.otherExpiry()
-	argument, ok := buildmatch.RevokeArgument(removal.Entry)
-	if !ok || !removal.IsWhole() {
+	if !buildmatch.IdentifiesBuild(removal.Entry) || !removal.IsWhole() {
 		return "Make that change again with 'claviger policy propose" + expires + "', and have it approved first"
 	}
 	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s%s --key …",
-		c.Reference, remedy.Word(argument), expires, c.SameCluster)
+		c.Reference, buildmatch.ID(removal.Entry), expires, c.SameCluster)
 }
 
 // otherExpiry returns the flag, if any is needed, that makes a new proposal differ from the signers' earlier attempts.

@@ -13,6 +13,8 @@ const (
 	WarnBringsBack        = "brings_back"
 	WarnWeakens           = "weakens"
 	WarnStillAllowed      = "still_allowed"
+	WarnMisleadingName    = "misleading_name"
+	WarnFirstName         = "first_name"
 	WarnDiscardsRemoval   = "discards_removal"
 	WarnRemovalWaiting    = "removal_waiting"
 	WarnRemovalUnfinished = "removal_unfinished"

@@ -89,6 +89,7 @@ func (g *simGuest) Register(cmd *cobra.Command) {
 	flags.StringVar(&g.cluster.Cluster, "cluster", "", connect.ClusterHelp)
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
 	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, sgx, azure-snp, azure-tdx, nitro-tpm or nitro")
+	connect.CompleteKind(cmd)
 	flags.StringVar(&g.image.Image.Name, "image", "", "`name` of the guest's image")
 	flags.StringVar(&g.image.Image.Version, "image-version", "1", "`version` of the image; each version has a different measurement")
 	flags.BoolVar(&g.image.OutOfDate, "out-of-date-tcb", false, "simulate a machine with outdated firmware")

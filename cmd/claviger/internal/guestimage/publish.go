@@ -34,6 +34,7 @@ type publisher struct {
 	buildFlags
 	operatorKeys []string
 	dns          []string
+	name         string // of the image
 	envFile      string
 	secretFiles  []string // NAME=FILE
 	confirmed    bool
@@ -79,6 +80,7 @@ Exit codes: 0 if the image can start, 4 if others must sign first, 1 if a step f
 	flags.StringVar(&p.key, "key", "", "`file` of your SSH key, to sign with")
 	flags.StringArrayVar(&p.operatorKeys, "operator-key", nil, "`file` with an operator's secret key, for a new team or domain; may be repeated")
 	flags.StringArrayVar(&p.dns, "dns", nil, "DNS `name` in the certificates of a new policy; may be repeated")
+	flags.StringVar(&p.name, "name", "", "`name` of the image in the policy, such as notes-1.4.2; derived if the policy has names")
 	flags.StringVar(&p.envFile, "env-file", "", "`file` with the production values of all secret variables, as lines NAME=value")
 	flags.StringArrayVar(&p.secretFiles, "secret", nil, "`NAME=FILE`: store this file as the secret NAME; may be repeated")
 	flags.BoolVar(&p.confirmed, "yes", false, "sign without asking")
@@ -141,6 +143,10 @@ func (p *publisher) checkInput() (platforms []platform, err error) {
 	}
 	if p.key == "" {
 		return nil, cli.Usagef("--key is missing: specify your SSH key. To build without changing the cluster, use 'claviger guest build'")
+	}
+	p.name, err = admin.ParseName("--name", p.name)
+	if err != nil {
+		return nil, err
 	}
 	if own := filepath.Join(p.dir, filesDir, guestConfig); exists(own) {
 		return nil, cli.Usagef("%s already names the cluster and the policy; remove that file, or use 'claviger guest build'", own)
@@ -244,8 +250,9 @@ func (p *publisher) finish(ctx context.Context) error {
 // publishResult is the output of 'claviger guest publish'.
 type publishResult struct {
 	Image  string `json:"image"`
-	Policy string `json:"policy"` // POLICY:<id>
-	CA     string `json:"ca"`     // a file
+	Name   string `json:"name,omitempty"` // of the image in the policy
+	Policy string `json:"policy"`         // POLICY:<id>
+	CA     string `json:"ca"`             // a file
 	contents
 	Constraints []string      `json:"constraints"` // one for each platform
 	Done        bool          `json:"done"`
@@ -261,6 +268,9 @@ type waitingStep struct {
 
 func (r *publishResult) printText(w io.Writer) {
 	table := cli.Rows{W: w}
+	if r.Name != "" {
+		table.Add("name", "%s", r.Name)
+	}
 	table.Add("image", "%s", r.Image)
 	table.Add("policy", "%s", r.Policy)
 	table.Add("CA", "%s", r.CA)

@@ -1,6 +1,7 @@
 package guestimage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,11 +11,10 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
-	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -119,6 +119,7 @@ func (p *publisher) allowImage(ctx context.Context, target *deployment, platform
 		if err != nil {
 			return err
 		}
+		build.Name = p.name
 		builds = append(builds, build)
 		p.result.Constraints = append(p.result.Constraints, platform.Measurements.Constraint)
 	}
@@ -140,9 +141,15 @@ func (p *publisher) allowImage(ctx context.Context, target *deployment, platform
 			Command: fmt.Sprintf("claviger policy approve %s --proposal %s%s --key KEY", plan.Reference, plan.Statement, p.cluster.SameCluster()),
 		})
 	}
+	p.result.Name = admin.NameOfImage(cmp.Or(plan.Document, plan.InForce), builds)
 	for _, entry := range admin.OtherBuilds(plan.InForce, builds) {
-		if build, ok := buildmatch.RevokeArgument(entry); ok {
-			p.result.Revoke = append(p.result.Revoke, "claviger policy revoke "+p.policy+" "+remedy.Word(build)+target.commandFlags)
+		label := buildmatch.Label(entry)
+		if label == p.result.Name { // that name would revoke the new image too
+			label = buildmatch.ID(entry)
+		}
+		command := "claviger policy revoke " + p.policy + " " + label + target.commandFlags
+		if buildmatch.IdentifiesBuild(entry) && !slices.Contains(p.result.Revoke, command) {
+			p.result.Revoke = append(p.result.Revoke, command)
 		}
 	}
 	return nil

@@ -249,6 +249,9 @@ func mergeChange(current, before, after *govern.Document) *govern.Document {
 		_, afterErr := alone.Follow(nil, afterFloors)
 		return currentErr != nil || afterErr != nil
 	})
+	for i, entry := range d.Allow {
+		d.Allow[i].Name = mergeName(entry, current, before, after)
+	}
 	d.Writers = mergeList(current.Writers, before.Writers, after.Writers)
 	d.Approvers.Keys = mergeList(current.Approvers.Keys, before.Approvers.Keys, after.Approvers.Keys)
 	d.Approvers.Threshold = mergeValue(current.Approvers.Threshold, before.Approvers.Threshold, after.Approvers.Threshold)
@@ -258,6 +261,19 @@ func mergeChange(current, before, after *govern.Document) *govern.Document {
 	d.Frozen = mergeValue(current.Frozen, before.Frozen, after.Frozen)
 	d.Certificates = mergeValue(current.Certificates, before.Certificates, after.Certificates)
 	return &d
+}
+
+// mergeName returns the name that an entry has after mergeChange. A document that lacks the entry leaves its name alone.
+func mergeName(entry govern.Alternative, current, before, after *govern.Document) string {
+	nameIn := func(d *govern.Document, otherwise string) string {
+		at := slices.IndexFunc(d.Allow, func(other govern.Alternative) bool { return access.SameEntry(entry, other) })
+		if at < 0 {
+			return otherwise
+		}
+		return d.Allow[at].Name
+	}
+	oldName := nameIn(before, "")
+	return mergeValue(nameIn(current, oldName), oldName, nameIn(after, oldName))
 }
 
 // mergeValue is a three-way merge of one value. It returns after if that differs from before, and otherwise current.

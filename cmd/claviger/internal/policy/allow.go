@@ -14,6 +14,7 @@ import (
 func policyAllowCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	var statuses []string
+	var name string
 	cmd := &cobra.Command{
 		Use: "allow POLICY BUILD", Short: "Allow a build to obtain the policy's keys",
 		Long: `Proposes to add a build to the policy. BUILD is its measurements, as 'claviger measure' prints them: C:<mrenclave> for SGX, or
@@ -24,12 +25,19 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 The new entry gets the firmware requirement (tcb, min_tcb) that the policy's entries for its platform share. For the first
 entry, set one with --accept-tcb. A fully patched SGX server usually has the status SWHardeningNeeded.
 It also gets a value that BUILD lacks and those entries share, such as RTMR0 or an IAM role. If they differ, BUILD must have one.
+
+--name names the build in plans, audit trails and refusals, and for 'claviger policy revoke'. All entries for the same image get
+that name, so it also names or renames a build that is allowed already. Commands before 0.14.0 cannot read a policy with a name.
 ` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
-  claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
+  claviger policy allow acme/orders C:4fe6… --name orders-1.4.2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			build, err := parseBuild(s, "BUILD", strings.Join(args[1:], " "))
+			if err != nil {
+				return err
+			}
+			build.Name, err = admin.ParseName("--name", name)
 			if err != nil {
 				return err
 			}
@@ -43,6 +51,7 @@ It also gets a value that BUILD lacks and those entries share, such as RTMR0 or 
 		},
 	}
 	f.Register(s, cmd.Flags())
+	cmd.Flags().StringVar(&name, "name", "", "`name` of the build, such as orders-1.4.2")
 	cmd.Flags().StringSliceVar(&statuses, "accept-tcb", nil,
 		"the only TCB `statuses` that the build's machines may have, such as UpToDate,SWHardeningNeeded")
 	return cmd

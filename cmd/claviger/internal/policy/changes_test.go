@@ -136,7 +136,7 @@ func TestAnOldPlanIsCheckedAgain(t *testing.T) {
 		}
 		rotate := admin.Rotate("acme/shop", admin.Rotation{})
 		first := plan(rotate)
-		overtaken := plan(admin.Revoke("acme/shop", first.InForce.Allow[0]))
+		overtaken := plan(admin.Revoke("acme/shop", admin.Target{Build: first.InForce.Allow[0]}))
 		for range 2 {
 			_, err := session.Approve(ctx, first)
 			s.failOnError(err)

@@ -15,24 +15,25 @@ func policyRevokeCommand(s *cli.Streams) *cobra.Command {
 	var include []string
 	cmd := &cobra.Command{
 		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
-		Long: `Proposes to remove every entry of the policy that has the measurements in BUILD. Write BUILD as for 'claviger policy allow',
-or quote an entry of 'claviger policy show --document', without its dash. 'claviger audit' prints the whole command for a build.
-A VM image has one entry for each firmware, so repeat the command for each of them. While the previous revocation still waits
-for approval, pass its hash to --include, because the new proposal replaces it.
+		Long: `Proposes to remove a build from the policy. BUILD is a name or an id, as 'claviger policy show' and 'claviger audit' print them.
+It can also be measurements, as for 'claviger policy allow', or an entry of 'claviger policy show --document' without its dash.
+A VM image has one entry for each firmware. Its name removes them all; without a name, repeat the command for each id.
+While the previous revocation still waits for approval, pass its hash to --include, because the new proposal replaces it.
 With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
 A revoked build still knows the keys and secrets that it has obtained. Once the revocation has been applied, and not before,
 run 'claviger key rotate' and replace the secrets.` + HowToApprove,
-		Example: "  claviger policy revoke acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519",
-		Args:    cobra.MinimumNArgs(2),
+		Example: `  claviger policy revoke acme/orders orders-1.4.1 --cluster cluster.json --key ~/.ssh/id_ed25519
+  claviger policy revoke acme/orders 85a54f852912fad8 --cluster cluster.json --key ~/.ssh/id_ed25519`,
+		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			build, err := admin.ParseBuildToRevoke(strings.Join(args[1:], " "))
+			target, err := admin.ParseTarget(strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
 			if slices.Contains(include, "") {
 				return cli.Usagef("--include is empty: pass the hash of a waiting proposal, as 'claviger policy show' prints it")
 			}
-			return f.Run(cmd.Context(), admin.Revoke(args[0], build, include...))
+			return f.Run(cmd.Context(), admin.Revoke(args[0], target, include...))
 		},
 	}
 	f.Register(s, cmd.Flags())

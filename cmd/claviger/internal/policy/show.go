@@ -112,6 +112,7 @@ func writeLife(w io.Writer, l *admin.Life, history bool) {
 	}
 	unavailable := formatUpTo("retired", l.Retired) + formatUpTo("DISABLED", l.Disabled)
 	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, unavailable, l.Constraint)
+	table.List("builds", describeBuilds(l.Builds))
 	table.List("says", l.Says)
 	for _, o := range l.Open {
 		fmt.Fprintln(w)
@@ -136,6 +137,26 @@ func writeLife(w io.Writer, l *admin.Life, history bool) {
 		table.List("says", e.Says)
 		table.List("signed by", e.Signed)
 	}
+}
+
+// describeBuilds returns a line for each build, with the words by which 'claviger policy revoke' removes it.
+func describeBuilds(builds []admin.ListedBuild) (lines []string) {
+	width := 0
+	for _, b := range builds {
+		width = max(width, len(b.Name))
+	}
+	for _, b := range builds {
+		var entries []string
+		for _, number := range b.Entries {
+			entries = append(entries, fmt.Sprint("entry ", number))
+		}
+		line := fmt.Sprintf("id %s, %s", b.ID, strings.Join(entries, ", "))
+		if width > 0 {
+			line = fmt.Sprintf("%-*s  %s", width, b.Name, line)
+		}
+		lines = append(lines, line)
+	}
+	return lines
 }
 
 func formatUpTo(state string, counter uint64) string {

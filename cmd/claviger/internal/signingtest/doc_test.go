@@ -14,7 +14,7 @@
 //
 // The model reduces a policy to a set of rights (model_test.go). It finds signatures in the cluster and in the files of
 // a repair, so it does not depend on what a command claims to have signed. properties_test.go has the first two
-// properties, advice_test.go the third, and truth_test.go the fourth.
+// properties, advice_test.go the third, and truth_test.go the fourth. names_test.go checks the names of builds.
 //
 // # Running
 //
@@ -33,6 +33,7 @@
 //	start [nodes=3] [early] EDITS       create the cluster, the policy and a snapshot
 //	start [open] [blog]                 also turn close-after-loss off, or create a second policy
 //	allow, revoke build=B               change one build, such as sgx2 or tdx1@fw2
+//	allow name=N, revoke byname         also name the build, or revoke all entries that have its name
 //	propose, apply [from=C] EDITS       submit a commit's file, or the current one; see document.withEdits
 //	commit as=C                         remember the current file
 //	approve, reject [pick=N]            answer a waiting proposal

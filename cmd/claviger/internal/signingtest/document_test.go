@@ -123,7 +123,8 @@ type keyRule struct {
 }
 
 type entry struct {
-	SGX struct {
+	Name string `json:"name,omitempty"`
+	SGX  struct {
 		Enclave string `json:"enclave,omitempty"`
 		Signer  string `json:"signer,omitempty"`
 		Product int    `json:"product,omitempty"`
@@ -197,8 +198,8 @@ func (d document) buildNames() (names []string) {
 
 func (d document) text() string { return string(must(json.Marshal(d))) }
 
-// withEdits returns a copy of d, changed by the options add, drop, firmware, strict, lax, svn, threshold, freshness
-// and keys.
+// withEdits returns a copy of d, changed by the options add, drop, firmware, strict, lax, svn, threshold, freshness,
+// keys, and rename with name.
 func (d document) withEdits(s step) (edited document) {
 	check(json.Unmarshal([]byte(d.text()), &edited))
 	for _, name := range slices.Concat(s.list("drop"), s.list("add")) {
@@ -232,6 +233,9 @@ func (e entry) withEdits(s step) entry {
 		e.TCB.Accept = []string{"UpToDate"}
 	case s.option("lax"):
 		e.TCB.Accept = nil
+	}
+	if e.buildName() == s.option("rename") {
+		e.Name = s.option("name")
 	}
 	if e.TDX.MRTD != "" && s.option("firmware") != "" {
 		e.setFirmware(s.option("firmware"))

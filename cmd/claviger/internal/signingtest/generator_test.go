@@ -14,6 +14,7 @@ import (
 type generator struct {
 	*rand.Rand
 	hosts     *generator // draws what happens to single nodes; it has its own random numbers
+	namer     *generator // draws names in the same way; nil in a sequence without names
 	world     *world
 	model     *model
 	weights   []int // of the activities
@@ -47,6 +48,9 @@ var activities = []struct {
 func generate(w *world, seed uint64) {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0)), world: w, model: w.model}
 	g.hosts = &generator{Rand: rand.New(rand.NewPCG(seed, 1))}
+	if seed%2 == 1 {
+		g.namer = &generator{Rand: rand.New(rand.NewPCG(seed, 2))}
+	}
 	// Each sequence favours some activities and omits others, so that their rarer combinations occur.
 	for _, activity := range activities {
 		g.weights = append(g.weights, activity.weight*[]int{0, 1, 1, 3}[g.IntN(4)])
@@ -90,7 +94,7 @@ func (g *generator) playLine(line string) {
 		return
 	}
 	before := g.model.current
-	g.world.playStep(strings.Fields(line))
+	g.world.playStep(strings.Fields(g.addNames(line)))
 	g.world.model = g.model
 	if before.Policy != "" && before.text() != g.model.current.text() {
 		g.world.playStep(step{"commit", fmt.Sprint("as=c", len(g.model.commits))})

@@ -41,7 +41,7 @@ func (m *model) judgeSignature(s signing, st *statement) []violation {
 	if st.Kind == "reject" {
 		return nil
 	}
-	return slices.Concat(m.judgeReturns(s, st), m.judgeOpenRemovals(s, st), m.judgeConfirmation(s, st))
+	return slices.Concat(m.judgeReturns(s, st), m.judgeOpenRemovals(s, st), m.judgeConfirmation(s, st), m.judgeNames(s, st))
 }
 
 // judgeReturns reports a removed right that st grants, unless the signer has asked for that and was warned.

@@ -148,8 +148,18 @@ func (w *world) signInTurn(s step, request map[string]any, args ...string) {
 }
 
 func (w *world) changeBuild(s step) {
+	if name := w.model.current.nameOf(s.option("build")); name != "" && s.has("byname") {
+		w.revokeByName(s, name)
+		return
+	}
 	constraint := newEntry(s.option("build")).constraint()
-	w.signInTurn(s, map[string]any{s.verb(): constraint}, "policy", s.verb(), w.model.name, constraint)
+	request := map[string]any{s.verb(): constraint}
+	args := []string{"policy", s.verb(), w.model.name, constraint}
+	if name := s.option("name"); name != "" {
+		request["name"] = name
+		args = append(args, "--name", name)
+	}
+	w.signInTurn(s, request, args...)
 }
 
 func (w *world) submitFile(s step) {

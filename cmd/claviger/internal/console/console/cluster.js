@@ -38,7 +38,7 @@ import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, 
  * @property {string[]} [lost]
  * @property {string[]} [waiting]
  */
-/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
+/** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string, release?: string}, collateral_until?: string}} Health */
 /** @typedef {{operators: string[], threshold: number, operator_names?: Record<string, string>, names_advice?: string}} Operators */
 
 const dayMs = 86_400_000;
@@ -103,10 +103,11 @@ function nodeTable(members, allHealth, now) {
 			member.lag !== undefined && health?.answers ? formatCount(member.lag, 'entry', 'entries') : 'unknown',
 			daysLeft(health?.collateral_until, now),
 			el('span', member.tcb_status === 'UpToDate' ? '' : 'bad', member.tcb_status),
+			health?.node?.release ?? 'unknown',
 			describeBuild(member),
 		];
 	});
-	return table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'code'], rows);
+	return table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'release', 'code'], rows);
 }
 
 /** @param {Operators} data */
@@ -197,10 +198,10 @@ const describeListed = (count) => (count ? `${count} listed` : 'any');
 const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
 export async function showCluster() {
-	/** @type {Promise<Operators & {cluster: Cluster, name: string, health: Health[], now: string}>} */
+	/** @type {Promise<Operators & {cluster: Cluster, name: string, health: Health[], now: string, node_policy_weaknesses?: string[]}>} */
 	const answer = fetchData('/data/cluster');
 	answer.catch(() => updateTile(el('p', 'figure bad', 'No answer')));
-	const { cluster, health, name, now, ...operators } = await answer;
+	const { cluster, health, name, now, node_policy_weaknesses: weaknesses = [], ...operators } = await answer;
 	byId('cluster-name').textContent = `· ${name}`;
 
 	const answering = health.filter((h) => h.answers).length;
@@ -227,7 +228,7 @@ export async function showCluster() {
 		el('h2', '', 'Rescheduling to other machines'),
 		reschedulingCard(cluster.moves ?? {}),
 		el('h2', '', `Node policy, version ${cluster.node_policy_version}`),
-		el('div', 'card', list(cluster.node_policy.map(withShortIDs))),
+		el('div', 'card', ...weaknesses.map((text) => el('p', 'warning', text)), list(cluster.node_policy.map(withShortIDs))),
 		el('h2', '', 'After a firmware update'),
 		...describeFirmwareRisk(cluster.firmware_risk));
 }

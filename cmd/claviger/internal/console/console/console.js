@@ -2,6 +2,7 @@
 // The entry point of the page of 'claviger console'. It switches between the views, and refreshes their sections.
 import { setUpRangeButtons, showCharts } from './charts.js';
 import { showCluster } from './cluster.js';
+import { setUpFilter } from './filter.js';
 import { setUpProjectSearch, showFunctions } from './functions.js';
 import { byId, ConsoleUnavailable, formatTimeOfDay, link, route } from './page.js';
 import { showPolicies, showSelectedPolicy } from './policies.js';
@@ -145,20 +146,23 @@ async function onNavigation() {
 		scrollTo(0, 0);
 	}
 	await refreshVisiblePolicy();
-	if (item && item === route().item) byId('policy').focus();
+	if (!item || item !== route().item) return;
+	byId('policy').focus();
+	byId('policy').querySelector('.selected')?.scrollIntoView({ block: 'center' });
 }
 
 byId('views').append(...tabs.values());
 openView();
 addEventListener('hashchange', () => void onNavigation());
 setUpProjectSearch((show) => void refresh('found', show));
+setUpFilter(() => void refresh('trails', showTrails).then(() => refresh('recent', showRecent)));
 setUpRangeButtons(() => void refresh('charts', showCharts));
 await Promise.all([
 	keepRefreshing('cluster', showCluster, slowRefreshMs),
 	keepRefreshing('hosts', showFunctions, fastRefreshMs),
 	keepRefreshing('charts', showCharts, fastRefreshMs),
 	keepRefreshing('recent', showRecent, fastRefreshMs),
-	keepRefreshing('trails', showTrails, slowRefreshMs),
+	keepRefreshing('trails', () => showTrails().then(() => refresh('recent', showRecent)), slowRefreshMs),
 	keepRefreshing('policies', () => showPolicies().then(refreshVisiblePolicy), slowRefreshMs),
 ]);
 document.body.dataset['ready'] = 'yes';

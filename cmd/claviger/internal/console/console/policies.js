@@ -39,6 +39,7 @@ import {
  * @property {number} counter
  * @property {number} retired
  * @property {string[]} says The lines that describe it.
+ * @property {{name?: string, id: string, entries: number[]}[]} builds
  * @property {{certificates?: {dns?: string[], lifetime?: string}}} document
  * @property {Statement[]} history
  * @property {Statement[]} open
@@ -71,7 +72,9 @@ import {
 let defaultPolicy = '';
 let displayedPolicy = '';
 
-const selectedPolicy = () => route().item || defaultPolicy;
+// The address of a policy is TEAM/NAME, and that of an entry is TEAM/NAME/NUMBER.
+const selectedPolicy = () => route().item.split('/').slice(0, 2).join('/') || defaultPolicy;
+const selectedEntry = () => Number(route().item.split('/')[2]);
 
 /** @param {Team} team */
 function policyTable({ policies, problem }) {
@@ -166,17 +169,47 @@ function compareMeasurements(line, counterpart, fullHashes) {
 	return result;
 }
 
+/** @param {string} line */
+const isWarning = (line) => /^(WARNING:|WEAK |ATTENTION:|FREEZES )/.test(line);
+
 /**
- * Lists the lines that describe a change. If the change replaces a build, it marks the measurements that differ.
+ * Displays the warnings among the lines that describe a policy or a change.
+ * @param {string[]} lines
+ */
+const warningsIn = (lines) => lines.filter(isWarning).map((line) => el('p', 'warning', withShortIDs(line)));
+
+/**
+ * Lists the lines that describe a change, with the warnings first. If the change replaces a build, it marks the measurements that differ.
  * @param {string[]} lines
  * @param {boolean} fullHashes Set for an open proposal, because approvers must see whole hashes.
  */
 export function changeList(lines, fullHashes) {
-	return list(lines.map((line) => {
+	/** @type {Node[][]} */
+	const items = [];
+	for (const line of lines.filter((text) => !isWarning(text))) {
 		const counterpart = counterpartOf(line, lines);
-		if (counterpart.length) return compareMeasurements(line, counterpart, fullHashes);
-		return fullHashes ? line : withShortIDs(line);
-	}));
+		const plain = fullHashes ? el('span', '', line) : withShortIDs(line);
+		const content = counterpart.length ? compareMeasurements(line, counterpart, fullHashes) : plain;
+		const continued = line.startsWith(' ') ? items.at(-1) : undefined;
+		if (continued) continued.push(el('div', '', el('mark', '', content)));
+		else items.push([content]);
+	}
+	return el('div', '', ...warningsIn(lines), list(items.map((parts) => el('span', '', ...parts))));
+}
+
+/**
+ * Describes the document in force. Its first lines are those of its entries, in their order.
+ * @param {Policy} policy
+ */
+function policyCard({ says, builds, constraint }) {
+	const items = says.filter((line) => !isWarning(line)).map((line, i) => {
+		const build = builds.find(({ entries }) => entries.includes(i + 1));
+		if (!build) return el('li', '', withShortIDs(line));
+		const measurements = line.replace(/^allows +/, '').slice(build.name ? `${build.name}: `.length : 0);
+		const title = el('div', '', 'allows ', el('strong', '', build.name ?? 'a build'), ', id ', shortID(build.id));
+		return el('li', i + 1 === selectedEntry() ? 'selected' : '', title, el('div', 'quiet', withShortIDs(measurements)));
+	});
+	return el('div', 'card', ...warningsIn(says), el('ul', '', ...items), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(constraint));
 }
 
 /** @param {Workload} workload */
@@ -306,7 +339,7 @@ async function showPolicy(name) {
 		el('h2', '', policy.name),
 		policy.unconfirmed ? el('p', 'bad', 'Unconfirmed: a recovery may have lost changes, even revocations.') : '',
 		policy.closed ? el('p', 'bad', 'Closed: it releases no keys until its approvers have reopened it with claviger repair.') : '',
-		el('div', 'card', list(policy.says.map(withShortIDs)), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(policy.constraint)),
+		policyCard(policy),
 		effectsProblem ? el('p', 'bad', effectsProblem) : '',
 		...policy.open.map((proposal) => proposalCard(proposal, details)),
 		el('h2', '', 'Key versions'),

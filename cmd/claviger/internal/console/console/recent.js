@@ -1,5 +1,6 @@
 // @ts-check
 // The lists of the newest key releases and refusals.
+import { currentFilter, showsOutcome } from './filter.js';
 import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID, updateSection, withShortIDs } from './page.js';
 
 /**
@@ -18,6 +19,7 @@ import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID
  * @property {string} [reason]
  * @property {string} [build] The refused build.
  * @property {string} [policy] The name of the policy that the constraint refers to.
+ * @property {string} [standing] What that policy says of the refused build.
  * @property {string} [command] The command that proposes the refused build for that policy.
  * @property {number} [repeats] The number of older, equal events, which mergeRepeats sets.
  */
@@ -59,28 +61,32 @@ export function eventTime(instant) {
  * @param {boolean} withDetails
  */
 function eventItem(event, withDetails) {
-	const { code, stage, means, reason, build, command, from, by, repeats } = event;
+	const { code, stage, means, reason, build, standing, command, from, by, repeats } = event;
 	const item = el('li', '', el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : ''), eventTime(event.time));
+	if (standing) item.append(el('p', '', `${standing}.`));
 	if (code) item.append(el('p', '', el('code', 'bad', code), stage ? ` at ${stage}` : '', means ? ` ${means}.` : ''));
 	if (build) item.append(el('p', '', 'Refused build: ', withShortIDs(build.replace(' SEC:STALE', ''))));
 	if (!withDetails) return item;
 
-	if (reason) item.append(el('p', '', el('q', '', withShortIDs(reason.replace(denialIntroduction, '')))));
+	if (reason && (command || !standing)) item.append(el('p', '', el('q', '', withShortIDs(reason.replace(denialIntroduction, '')))));
 	if (command) item.append(el('p', '', 'If you recognise this build and it should have access, propose it:'), codeBlock(command));
 	item.append(el('p', 'quiet', from ? `from ${from}, by ${by}` : `by ${by}`));
 	return item;
 }
 
 /**
- * @param {string} key
+ * @param {'released' | 'refused'} outcome
+ * @param {string} title
  * @param {HTMLElement[]} items
  * @param {string} textIfEmpty
  */
-export function eventList(key, items, textIfEmpty) {
-	if (!items.length) return [el('p', 'card quiet', textIfEmpty)];
-	const parts = [el('ol', 'events', ...items.slice(0, visibleEvents))];
+export function eventList(outcome, title, items, textIfEmpty) {
+	if (!showsOutcome(outcome)) return [];
+	const heading = el('h2', '', title);
+	if (!items.length) return [heading, el('p', 'card quiet', textIfEmpty)];
+	const parts = [heading, el('ol', 'events', ...items.slice(0, visibleEvents))];
 	const older = items.slice(visibleEvents);
-	if (older.length) parts.push(expandable(key, `${older.length} older`, el('ol', 'events', ...older)));
+	if (older.length) parts.push(expandable(title, `${older.length} older`, el('ol', 'events', ...older)));
 	return parts;
 }
 
@@ -111,12 +117,36 @@ function showRefusalsInOverview(refusals) {
 	updateSection('last-refusals', el('h2', '', 'Newest refusals'), el('ol', 'events', ...items), link('activity', 'Reasons and remedies', 'more'));
 }
 
+/** @type {string[]} */
+let policiesWithTrails = [];
+
+/**
+ * Says which policies' events the page shows from their audit trails, so that it does not list them twice.
+ * @param {string[]} policies
+ */
+export function leaveOutPolicies(policies) {
+	policiesWithTrails = policies;
+}
+
+/**
+ * Reports whether the activity view lists an event. A refusal with a command stays, because the audit trail has no commands.
+ * @param {Event} event
+ */
+function isListed({ policy = '', build = '', standing = '', command }) {
+	const filter = currentFilter();
+	const isInTrail = policiesWithTrails.includes(policy) && !command;
+	return !isInTrail && policy.includes(filter.policy) && `${build} ${standing}`.includes(filter.build);
+}
+
 export async function showRecent() {
 	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
 	const { releases, refusals, missing, nodes } = await fetchData('/data/recent');
 	const mergedRefusals = mergeRepeats(refusals);
 	showRefusalsInOverview(mergedRefusals);
-	const textIfEmpty = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
+	const hidesEvents = ![...releases, ...refusals].every(isListed);
+	const textIfEmpty = missing.length || !nodes || hidesEvents ? 'None is known.' : 'None since the daemons started.';
+	const clients = policiesWithTrails.length ? 'Other clients' : 'All clients';
+	const itemsOf = (/** @type {Event[]} */ events) => events.filter(isListed).map((event) => eventItem(event, true));
 
 	const notices = missing.map((text) => el('p', 'care', text));
 	if (!nodes) {
@@ -129,10 +159,8 @@ export async function showRecent() {
 	}
 	updateSection('recent',
 		...notices,
-		el('h2', '', 'All clients: newest refusals'),
-		...eventList('refusals', mergedRefusals.map((event) => eventItem(event, true)), textIfEmpty),
-		el('h2', '', 'All clients: newest key releases'),
-		...eventList('releases', releases.map((event) => eventItem(event, true)), textIfEmpty),
+		...eventList('refused', `${clients}: newest refusals`, itemsOf(mergedRefusals), textIfEmpty),
+		...eventList('released', `${clients}: newest key releases`, itemsOf(releases), textIfEmpty),
 		el('p', 'quiet',
 			'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. ' +
 			'A node reports names, builds and failed clauses only on the simulator. ' +

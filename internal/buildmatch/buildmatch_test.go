@@ -19,7 +19,7 @@ var fieldsByVerdict = map[Verdict]string{
 		nitro_tpm.pcr2 nitro_tpm.pcr4 nitro_tpm.pcr8 nitro_tpm.pcr9 nitro_tpm.pcr11 nitro_tpm.pcr12 nitro.pcr0 nitro.pcr1 nitro.pcr2`,
 	Depends: `sgx.signer sgx.product sgx.min_svn tdx.mrsignerseam tdx.mrowner tdx.mrownerconfig tdx.mrservicetd tdx.xfam
 		snp.id_key snp.min_guest_svn snp.vmpl nitro.pcr3 stateless_tpm bound_report`,
-	Matches: `tdx.firmware_only_unsafe snp.firmware_only_unsafe snp.kernel_hashes snp.processors snp.min_tcb
+	Matches: `name tdx.firmware_only_unsafe snp.firmware_only_unsafe snp.kernel_hashes snp.processors snp.min_tcb
 		tcb.accept tcb.advisories tcb.min_evaluation tcb.max_age`,
 }
 

@@ -1,5 +1,6 @@
-// Package buildmatch decides whether a build matches an entry of a policy, for commands that know the build only by its
-// measurements. Its answers are advice: the nodes check complete evidence, with govern.Rules.
+// Package buildmatch relates builds to the entries of a policy, for programs that know a build only by its measurements. It
+// gives builds their ids, and says why a policy refuses one. Its answers are advice: the nodes check complete evidence, with
+// govern.Rules.
 //
 // It finds an entry's fields through their JSON form. So a new field counts as a requirement that no build records, until
 // Registers or ignoredFields names it.
@@ -7,7 +8,6 @@ package buildmatch
 
 import (
 	"cmp"
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -79,28 +79,22 @@ func KindOf(entry govern.Alternative) attest.TEE {
 
 // ignoredFields require nothing of a build.
 var ignoredFields = []string{
+	"name",                         // only a label
 	"tcb", "min_tcb", "processors", // requirements on the machine
 	"kernel_hashes", "firmware_only_unsafe", // the approvers' statements of what a measurement covers
 }
 
 // requirementsOf returns the fields that an entry sets, by their names in a document. Measurements are strings.
 func requirementsOf(entry govern.Alternative) map[string]any {
-	raw, _ := json.Marshal(entry) // an entry is plain data, so neither call can fail
-	var members map[string]any
-	_ = json.Unmarshal(raw, &members)
-
 	fields := map[string]any{}
-	for name, value := range members {
+	for name, value := range sectionsOf(entry) {
 		section, isSection := value.(map[string]any)
-		switch {
-		case name == "pcrs":
-			for number, pcr := range section {
-				fields["pcr"+number] = pcr
-			}
-		case isSection && !slices.Contains(ignoredFields, name):
-			maps.Copy(fields, section)
-		default:
+		if !isSection || slices.Contains(ignoredFields, name) {
 			fields[name] = value
+			continue
+		}
+		for field, inner := range section {
+			fields[FieldName(name, field)] = inner
 		}
 	}
 	maps.DeleteFunc(fields, func(name string, value any) bool { return value == "" || slices.Contains(ignoredFields, name) })
@@ -130,4 +124,19 @@ func ImageOf(a govern.Alternative) string {
 		return a.Nitro.PCR0
 	}
 	return ""
+}
+
+// imageFields names the fields that ImageOf has used.
+func imageFields(a govern.Alternative) []string {
+	switch {
+	case a.PCRs != nil || a.NitroTPM != nil:
+		return []string{"pcr4", "pcr9", "pcr11"}
+	case a.TDX != nil && !isZero(a.TDX.ConfigID):
+		return []string{ConfigID}
+	case a.TDX != nil:
+		return []string{"rtmr2"}
+	case a.SNP != nil:
+		return []string{"host_data"}
+	}
+	return []string{"pcr0"}
 }

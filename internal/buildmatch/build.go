@@ -16,13 +16,14 @@ const ConfigID = "mrconfigid"
 
 // Build is what is known of a build. The zero value contradicts every entry.
 type Build struct {
+	id           string
 	kinds        []attest.TEE      // it has one of these
 	measurements map[string]string // by their names in a policy document
 }
 
 // OfRecord returns the build of a line in an audit trail.
 func OfRecord(b api.Build) Build {
-	build := Build{kinds: []attest.TEE{attest.TEE(b.TEE)}, measurements: map[string]string{}}
+	build := Build{id: IDOfRecord(b), kinds: []attest.TEE{attest.TEE(b.TEE)}, measurements: map[string]string{}}
 	for _, r := range Registers(b) {
 		build.measurements[r.Name] = r.Value
 	}
@@ -38,7 +39,7 @@ func OfUsage(b api.Build) Build {
 
 // OfEntry returns the build that has an entry's measurements. A user may quote only one section of an entry for Azure.
 func OfEntry(entry govern.Alternative) Build {
-	build := Build{measurements: map[string]string{}}
+	build := Build{id: ID(entry), measurements: measurementsOf(entry)}
 	switch kind := KindOf(entry); {
 	case kind == attest.TDX:
 		build.kinds = []attest.TEE{kind, attest.AzureTDX}
@@ -49,12 +50,17 @@ func OfEntry(entry govern.Alternative) Build {
 	case entry.PCRs != nil:
 		build.kinds = []attest.TEE{attest.AzureTDX, attest.AzureSNP}
 	}
+	return build
+}
+
+func measurementsOf(entry govern.Alternative) map[string]string {
+	measurements := map[string]string{}
 	for name, value := range requirementsOf(entry) {
 		if measurement, ok := value.(string); ok {
-			build.measurements[name] = measurement
+			measurements[name] = measurement
 		}
 	}
-	return build
+	return measurements
 }
 
 // Includes reports whether b is of the same kind as other, and has all its measurements.

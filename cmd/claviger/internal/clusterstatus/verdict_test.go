@@ -1,0 +1,33 @@
+package clusterstatus
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestVerdict(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		nodes  string // see departuresView
+		change func(*View)
+		want   string
+	}{
+		{nodes: "vvv", want: "Healthy. Every node works, and the cluster survives the loss of 1 node"},
+		{nodes: "v", want: "Healthy. Every node works, but the cluster is too small"},
+		{nodes: "vvc", want: "DEGRADED. The cluster has a quorum, but node c does not answer"},
+		{nodes: "vsj", want: "DEGRADED. The cluster has a quorum, but node b does not replicate, and node c does not vote"},
+		{nodes: "vvv", change: func(v *View) { v.UnconfirmedPolicies = 1 }, want: "DEGRADED"},
+		{nodes: "vcc", change: func(v *View) { v.Majority = new(false) }, want: "DOWN. The quorum is lost, so no keys are released. Do not stop"},
+		{nodes: "vvv", change: func(v *View) { v.Majority = new(true) }, want: "DOWN. There is no leader"},
+		{nodes: "vvv", change: func(v *View) { v.Ended = true }, want: "DOWN"},
+	} {
+		view := departuresView(c.nodes)
+		if c.change != nil {
+			c.change(view)
+		}
+		view.summarizeHealth()
+		if got := view.judge().String(); !strings.HasPrefix(got, c.want) {
+			t.Errorf("%s: got %q, want %q", c.nodes, got, c.want)
+		}
+	}
+}
