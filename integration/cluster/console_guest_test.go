@@ -102,7 +102,7 @@ func checkGuestPage(t *testing.T, url string, width int) error {
 	if err == nil {
 		err = b.Eval(`({
 			counted: ['releases', 'refusals'].map((kind) => Number(document.querySelector('.' + kind + ' .figure').textContent)),
-			listed: [':not(:has(.bad))', ':has(.bad)'].map((kind) => [...document.querySelectorAll('#recent li' + kind)]
+			listed: [':is(#recent, #trails) li:not(:has(.bad))', '#trails li:has(.bad)'].map((rows) => [...document.querySelectorAll(rows)]
 				.reduce((n, row) => n + Number(/\((\d+) times\)/.exec(row.textContent)?.[1] ?? 1), 0)),
 			marks: [...document.querySelectorAll('.waiting mark')].map((e) => e.textContent),
 		})`, &shown)
@@ -111,8 +111,9 @@ func checkGuestPage(t *testing.T, url string, width int) error {
 		return err
 	}
 	for _, want := range []string{
-		"dbpassword secret, policy acme/shop", "certificate, policy acme/shop", "The policy has no such secret", "orders key holder, policy acme/shop",
-		`acme/shop secret "dbpassword", version 2`, `acme/shop secret "absent"`, // from the audit trail
+		"dbpassword secret, policy acme/shop", "acme/shop has never listed this build", "The policy has no such secret", "orders key holder, policy acme/shop",
+		`5c40affe1cb79612 secret "dbpassword", version 2`, `5c40affe1cb79612 secret "absent"`, // from the audit trail
+		"5c40affe1cb79612 certificate for the public key", "acme/shop has never listed build 6ff7910c87cf54a5",
 		"12 bytes", "deleted", "shop.acme.example", "12h", "disabled", "needed by program:orders", "unchanged", "1 of 1 must sign", "Moves left\n12", hostileMarkup,
 	} {
 		if !strings.Contains(page.Text, want) {

@@ -53,6 +53,24 @@ func OfEntry(entry govern.Alternative) Build {
 	return build
 }
 
+// OfSummary returns a build of which only an entry that would allow it is known. Such an entry omits some registers of a VM, so the
+// VM's id is unknown.
+func OfSummary(entry govern.Alternative) Build {
+	build := OfEntry(entry)
+	if entry.SGX == nil {
+		build.id = ""
+	}
+	return build
+}
+
+// String names the build in a sentence.
+func (b Build) String() string {
+	if b.id == "" {
+		return "this build"
+	}
+	return "build " + b.id
+}
+
 func measurementsOf(entry govern.Alternative) map[string]string {
 	measurements := map[string]string{}
 	for name, value := range requirementsOf(entry) {

@@ -69,13 +69,13 @@ func (h History) StandingOf(b Build, failures []api.Failure) Standing {
 	}
 
 	s := Standing{Status: Unknown, ID: b.id, Failures: failures}
-	s.Says = fmt.Sprintf("%s does not list build %s", h.Policy.Name, b.id)
+	s.Says = fmt.Sprintf("%s does not list %s", h.Policy.Name, b)
 	if doubt := h.findDoubt(b); doubt != "" {
 		s.Says += ", " + doubt
 		return s
 	}
 	s.Status = NeverListed
-	s.Says = fmt.Sprintf("%s has never listed build %s", h.Policy.Name, b.id)
+	s.Says = fmt.Sprintf("%s has never listed %s", h.Policy.Name, b)
 	return s
 }
 
@@ -153,7 +153,7 @@ func (s Standing) subject() string {
 	if s.Name != "" {
 		return s.Name
 	}
-	return "build " + s.ID
+	return Build{id: s.ID}.String()
 }
 
 // findRevocation looks for the newest document that had an entry for a build. The document in force must have none.

@@ -73,7 +73,7 @@ func explainRefusal(e *event, history buildmatch.History, sameCluster string) {
 	if err != nil {
 		return
 	}
-	standing := history.StandingOf(buildmatch.OfEntry(entry), nil)
+	standing := history.StandingOf(buildmatch.OfSummary(entry), nil)
 	if standing.Status != buildmatch.Listed { // the event lacks the machine, and the build may have been allowed since
 		e.Standing = standing.Says
 	}
