@@ -41,10 +41,18 @@ type Standing struct {
 	Entry     int           // the number of the entry in force that has the build's code, counted from 1; otherwise 0
 	RevokedAt time.Time     // with Revoked: the time of the first stored document that lacks the build
 	Failures  []api.Failure // those of the given failures that explain the status
+
+	isNameReused bool // the history has the same name for other code
+	differs      bool // the entry with the name is for another machine or firmware, whose registers could be forged
 }
 
-// Label returns the name of the build, or else its id.
-func (s Standing) Label() string { return cmp.Or(s.Name, s.ID) }
+// Label returns the name of the build if that identifies it, or else its id.
+func (s Standing) Label() string {
+	if s.isNameReused || s.differs {
+		return cmp.Or(s.ID, s.Name)
+	}
+	return cmp.Or(s.Name, s.ID)
+}
 
 // StandingOf is the one place that decides why a policy refuses a build. If the caller has a node's refusal, it passes the failed
 // clauses, because they show more than the measurements do.
@@ -52,11 +60,14 @@ func (h History) StandingOf(b Build, failures []api.Failure) Standing {
 	inForce := govern.InForce(h.Events).Allow
 	at := closestEntry(inForce, b, failures)
 	matches := func(entry govern.Alternative) bool { return Compare(entry, b).Verdict != Contradicts }
-	if at >= 0 && matches(inForce[at]) {
+	mayMatch := at >= 0 && matches(inForce[at])
+	if mayMatch && (IdentifiesBuild(inForce[at]) || failures != nil) {
 		return h.standingInEntry(at, b, failures)
 	}
 	if s, isRevoked := h.findRevocation(b, matches); isRevoked {
-		if at >= 0 {
+		if mayMatch {
+			s.Says += fmt.Sprintf(", but entry %d may still allow it", at+1)
+		} else if at >= 0 {
 			s.Says += ", for this machine or firmware"
 		}
 		return s
@@ -108,7 +119,7 @@ func failuresOfEntry(failures []api.Failure, index int) []api.Failure {
 
 func (h History) standingInEntry(index int, b Build, failures []api.Failure) Standing {
 	entry := govern.InForce(h.Events).Allow[index]
-	s := identify(entry, b)
+	s := h.identify(entry, b)
 	s.Status = Listed
 	s.Entry = index + 1
 	s.Failures = failuresOfEntry(failures, index)
@@ -137,19 +148,26 @@ func (h History) standingInEntry(index int, b Build, failures []api.Failure) Sta
 }
 
 // identify returns a standing with the name and the id that a build has from an entry for its code.
-func identify(entry govern.Alternative, b Build) Standing {
+func (h History) identify(entry govern.Alternative, b Build) Standing {
 	s := Standing{ID: b.id}
 	if !IdentifiesBuild(entry) {
 		return s
 	}
 	s.Name = entry.Name
-	if Compare(entry, b).Verdict != Contradicts {
+	s.isNameReused = s.Name != "" && slices.ContainsFunc(h.entries(), func(other govern.Alternative) bool {
+		return other.Name == s.Name && KindOf(other) != attest.SNP && !SameCode(entry, other) // SEV-SNP has one measurement for code and firmware
+	})
+	s.differs = Compare(entry, b).Verdict == Contradicts
+	if !s.differs {
 		s.ID = ID(entry)
 	}
 	return s
 }
 
 func (s Standing) subject() string {
+	if s.isNameReused && s.ID != "" {
+		return fmt.Sprintf("%s (build %s)", s.Name, s.ID)
+	}
 	if s.Name != "" {
 		return s.Name
 	}
@@ -169,7 +187,7 @@ func (h History) findRevocation(b Build, isForBuild func(govern.Alternative) boo
 			next = i
 			continue
 		}
-		s = identify(entries[at], b)
+		s = h.identify(entries[at], b)
 		s.Status = Revoked
 		s.RevokedAt = h.Policy.Steps[next].Time.UTC()
 		when := "on"
@@ -236,7 +254,10 @@ func hasCodeOf(entry govern.Alternative, b Build) bool {
 	if !hasImageOf(entry, b) || KindOf(entry) == attest.Nitro { // all registers of a Nitro Enclave measure its image
 		return false
 	}
-	machineFields := []string{"mrtd", "measurement", "rtmr0", "pcr2", "pcr7"}
+	machineFields := []string{"mrtd", "rtmr0", "pcr2", "pcr7"}
+	if KindOf(entry) != attest.SNP || entry.SNP.FirmwareOnly { // otherwise the launch measurement can cover a kernel
+		machineFields = append(machineFields, "measurement")
+	}
 	for field, want := range measurementsOf(entry) {
 		got, known := b.measurements[field]
 		differs := known && got != want && !(isZero(got) && isZero(want))

@@ -46,20 +46,22 @@ func TestStandingNeverGuesses(t *testing.T) {
 		want      Status
 		says      string
 	}{
-		"listed":              {documents: []string{otherImage + "," + own}, want: Listed, says: "v1 matches entry 2"},
-		"new":                 {documents: []string{otherImage}, want: NeverListed, says: "has never listed build"},
-		"revoked":             {documents: []string{own, "", otherImage}, want: Revoked, says: "v1 was revoked from acme/orders on 2027-01-02"},
-		"revoked twice":       {documents: []string{own, "", own, ""}, want: Revoked, says: "on 2027-01-04"},
-		"revoked elsewhere":   {documents: []string{otherFirmware, ""}, want: Revoked, says: "v1 was revoked"},
-		"revoked only here":   {documents: []string{own + "," + otherFirmware, otherFirmware}, want: Revoked, says: "for this machine or firmware"},
-		"other firmware":      {documents: []string{otherFirmware}, want: OtherMachines, says: "allows v1 only on other machines"},
-		"outdated machine":    {documents: []string{own}, failed: "tcb.accept", want: OtherMachines, says: "only on other machines"},
-		"another requirement": {documents: []string{own}, failed: "DEBUG", want: Listed, says: "v1 fails DEBUG in entry 1"},
-		"another kernel":      {documents: []string{otherKernel, ""}, want: Unknown, says: "which resembles v3"},
-		"a revoked firmware":  {documents: []string{anyKernel, ""}, want: Unknown, says: "may have allowed it"},
-		"forgotten listing":   {documents: []string{"", own, ""}, change: forgetSecond, want: Unknown, says: "no longer stores"},
-		"forgotten date":      {documents: []string{own, "", ""}, change: forgetSecond, want: Revoked, says: "no later than 2027-01-03"},
-		"restored":            {documents: []string{""}, change: func(h *History) { h.Policy.Epoch = 2 }, want: Unknown, says: "a restore"},
+		"listed":               {documents: []string{otherImage + "," + own}, want: Listed, says: "v1 matches entry 2"},
+		"new":                  {documents: []string{otherImage}, want: NeverListed, says: "has never listed build"},
+		"revoked":              {documents: []string{own, "", otherImage}, want: Revoked, says: "v1 was revoked from acme/orders on 2027-01-02"},
+		"revoked twice":        {documents: []string{own, "", own, ""}, want: Revoked, says: "on 2027-01-04"},
+		"revoked elsewhere":    {documents: []string{otherFirmware, ""}, want: Revoked, says: "v1 was revoked"},
+		"revoked only here":    {documents: []string{own + "," + otherFirmware, otherFirmware}, want: Revoked, says: "for this machine or firmware"},
+		"other firmware":       {documents: []string{otherFirmware}, want: OtherMachines, says: "allows v1 only on other machines"},
+		"outdated machine":     {documents: []string{own}, failed: "tcb.accept", want: OtherMachines, says: "only on other machines"},
+		"another requirement":  {documents: []string{own}, failed: "DEBUG", want: Listed, says: "v1 fails DEBUG in entry 1"},
+		"another kernel":       {documents: []string{otherKernel, ""}, want: Unknown, says: "which resembles v3"},
+		"a revoked firmware":   {documents: []string{anyKernel, ""}, want: Unknown, says: "may have allowed it"},
+		"hidden by a firmware": {documents: []string{own + "," + anyKernel, anyKernel}, want: Revoked, says: "but entry 1 may still allow it"},
+		"a reused name":        {documents: []string{own, strings.Replace(otherImage, "v2", "v1", 1)}, want: Revoked, says: "v1 (build "},
+		"forgotten listing":    {documents: []string{"", own, ""}, change: forgetSecond, want: Unknown, says: "no longer stores"},
+		"forgotten date":       {documents: []string{own, "", ""}, change: forgetSecond, want: Revoked, says: "no later than 2027-01-03"},
+		"restored":             {documents: []string{""}, change: func(h *History) { h.Policy.Epoch = 2 }, want: Unknown, says: "a restore"},
 	} {
 		h := historyOf(t, c.documents...)
 		if c.change != nil {
@@ -72,6 +74,22 @@ func TestStandingNeverGuesses(t *testing.T) {
 		got := h.StandingOf(OfRecord(api.Build{TEE: "tdx", Measurement: "f1", RTMR: []string{"a0", "b1", "c1", "00"}}), failures)
 		if got.Status != c.want || !strings.Contains(got.Says, c.says) {
 			t.Errorf("%s: got status %d and %q, want %d and %q", name, got.Status, got.Says, c.want, c.says)
+		}
+	}
+}
+
+func TestLabelIsANameOnlyIfThatIdentifiesTheBuild(t *testing.T) {
+	t.Parallel()
+	const own = `{"name": "v1", "tdx": {"mrtd": "f1", "rtmr2": "c1"}}`
+	for entries, wantsName := range map[string]bool{
+		own: true,
+		own + `, {"name": "v1", "tdx": {"mrtd": "f2", "rtmr2": "c1"}}`: true,
+		own + `, {"name": "v1", "tdx": {"mrtd": "f1", "rtmr2": "c2"}}`: false,
+		`{"name": "v1", "tdx": {"mrtd": "f2", "rtmr2": "c1"}}`:         false,
+	} {
+		got := historyOf(t, entries).StandingOf(OfRecord(api.Build{TEE: "tdx", Measurement: "f1", RTMR: []string{"a0", "b1", "c1", "00"}}), nil)
+		if label := got.Label(); (label == "v1") != wantsName || (!wantsName && !IsID(label)) {
+			t.Errorf("with %s, the label is %s", entries, label)
 		}
 	}
 }
@@ -94,6 +112,7 @@ func TestSameCodeDiffersOnlyInTheMachine(t *testing.T) {
 		`{"tdx": {"mrtd": "f1", "rtmr1": "b1", "rtmr2": "c1"}}, {"tdx": {"mrtd": "f1", "rtmr1": "b2", "rtmr2": "c1"}}`:                false,
 		`{"tdx": {"mrtd": "f1"}, "pcrs": {"4": "a1", "12": "b1"}}, {"snp": {"measurement": "f2"}, "pcrs": {"4": "a1", "12": "b1"}}`:   true,
 		`{"tdx": {"mrtd": "f1"}, "pcrs": {"4": "a1", "12": "b1"}}, {"tdx": {"mrtd": "f1"}, "pcrs": {"4": "a1", "12": "b2"}}`:          false,
+		`{"snp": {"measurement": "f1", "host_data": "a1"}}, {"snp": {"measurement": "f2", "host_data": "a1"}}`:                        false,
 		`{"sgx": {"enclave": "0123456789abcdef01"}}, {"sgx": {"enclave": "0123456789abcdef02"}}`:                                      false,
 		`{"sgx": {"signer": "aa", "product": 1}}, {"sgx": {"signer": "aa", "product": 1, "min_svn": 2}}`:                              true,
 		`{"sgx": {"signer": "aa", "product": 1}}, {"sgx": {"signer": "aa", "product": 2}}`:                                            false,

@@ -142,8 +142,14 @@ func (e *Explainer) lookUp(ctx context.Context, failures []api.Failure) (explana
 		found.lines = append(found.lines, "Run a build that the policy allows.")
 	case buildmatch.OtherMachines:
 		found.lines = append(found.lines, "Run it on a machine that meets the failed clauses, or ask the policy's approvers to accept this one.")
+		if e.HowToAllow != "" {
+			found.lines = append(found.lines, e.HowToAllow)
+		}
 	case buildmatch.NeverListed:
 		found.lines = append(found.lines, e.adviseAllowing(history, quote)...)
+		if len(govern.InForce(history.Events).Allow) == 0 {
+			found.failures = withoutGuesses(failures)
+		}
 	case buildmatch.Unknown:
 		found.lines = append(found.lines, "Before they allow it, the policy's approvers must check that it is a new build.")
 		if e.HowToAllow != "" {

@@ -64,6 +64,16 @@ func parseEntry(text string) (govern.Alternative, error) {
 // ParseBuild parses the measurements of one build, and returns warnings about them. Messages refer to the argument by the
 // name in where. The result is an alternative, that is, one entry of a policy's list of allowed builds.
 func ParseBuild(where, text string) (a govern.Alternative, warnings []string, err error) {
+	a, warnings, err = ParseAddition(where, text)
+	if err != nil {
+		return a, nil, err
+	}
+	return a, append(warnings, WeaknessesOf(where, a)...), nil
+}
+
+// ParseAddition is like ParseBuild, for a build that Allow will add. It leaves the weaknesses to the plan, because the entry may
+// inherit what the build lacks.
+func ParseAddition(where, text string) (a govern.Alternative, warnings []string, err error) {
 	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" // 64 hex digits are a SHA-256 hash, the shortest measurement
 	if isBareHash {
 		return a, nil, cli.Usagef(
@@ -88,7 +98,7 @@ func ParseBuild(where, text string) (a govern.Alternative, warnings []string, er
 		warnings = append(warnings, fmt.Sprintf("%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.",
 			where, MilanTrust))
 	}
-	return a, append(warnings, WeaknessesOf(where, a)...), nil
+	return a, warnings, nil
 }
 
 func hasEntry(list []govern.Alternative, entry govern.Alternative) bool {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -17,13 +18,25 @@ func firmwareRemarks(old, d *govern.Document) (says []string) {
 		return nil
 	}
 	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
-		line := fmt.Sprintf(
-			"ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
+		if allowsCodeOnFirmware(d, e) {
+			continue
+		}
+		line := fmt.Sprintf("ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, "+
+			"allow the build on it too. On Google Cloud, 'claviger policy firmware' does that", e.Firmware)
 		if !slices.Contains(says, line) {
 			says = append(says, line)
 		}
 	}
 	return says
+}
+
+// allowsCodeOnFirmware reports whether a document has an entry for the code and the firmware of e. Its RTMR0 may be another, because
+// that register changes with the firmware.
+func allowsCodeOnFirmware(d *govern.Document, e firmware.Entry) bool {
+	wanted, err := alternativesOf([]firmware.Entry{e})
+	return err == nil && slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool {
+		return e.FirmwareIn(firmwareEntries(&govern.Document{Allow: []govern.Alternative{a}})) && buildmatch.SameCode(a, wanted[0])
+	})
 }
 
 // firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the

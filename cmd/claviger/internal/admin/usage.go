@@ -192,7 +192,7 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 	p.Loses = trial.Lose
 	p.LosesIncomplete = len(doubts) > 0
 	for _, w := range p.Loses {
-		p.Says = append(p.Says, "LOSES access: "+LossText(w))
+		p.Says = append(p.Says, "LOSES access: "+nameOf(p.InForce, w.Build)+LossText(w))
 	}
 	for _, doubt := range doubts {
 		p.doubtLosses("more workloads may lose access: " + doubt)
@@ -200,6 +200,16 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 	if len(doubts) == 0 && len(p.Loses) == 0 {
 		p.Says = append(p.Says, "no workload that has used this policy since the nodes started loses access")
 	}
+}
+
+// nameOf returns the name that a document has for a build, as a prefix, or "".
+func nameOf(d *govern.Document, b api.Build) string {
+	for _, entry := range d.Allow {
+		if entry.Name != "" && buildmatch.Compare(entry, buildmatch.OfUsage(b)).Verdict != buildmatch.Contradicts {
+			return entry.Name + ", "
+		}
+	}
+	return ""
 }
 
 // doubtLosses records a reason why p.Loses may be incomplete.
@@ -219,7 +229,9 @@ func LossText(w api.PolicyWitness) string {
 	text += "at " + w.Last.Format(time.RFC3339)
 	causes := refusal.DespiteListedCode(w.Failures)
 	for _, f := range w.Failures {
-		if slices.Contains([]string{"S", "PROD", "SNPKEY", "RTMR0", "RTMR3"}, f.Clause) {
+		// An entry for another image is no cause, whatever else it requires.
+		showsOtherImage := func(other api.Failure) bool { return other.Clause == "RTMR2" && refusal.EntryOf(other) == refusal.EntryOf(f) }
+		if slices.Contains([]string{"S", "PROD", "SNPKEY", "RTMR0", "RTMR3"}, f.Clause) && !slices.ContainsFunc(w.Failures, showsOtherImage) {
 			causes = append(causes, f)
 		}
 	}

@@ -88,7 +88,7 @@ func (r *request) changeOf(in *planRequest) (change admin.Change, warnings []str
 		d, err := r.parseDocument(*in.Document)
 		return admin.Replace(r.nameOrID(), d, *in.After), nil, err
 	case in.Allow != nil:
-		build, warnings, err := admin.ParseBuild("allow", *in.Allow)
+		build, warnings, err := admin.ParseAddition("allow", *in.Allow)
 		if err != nil {
 			return nil, nil, err
 		}

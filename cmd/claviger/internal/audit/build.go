@@ -39,8 +39,10 @@ func (s *session) allowsSameImage(entry govern.Alternative, b api.Build) bool {
 
 // warnOfSameImage names the current entries through which a build's image obtains keys, although they refuse the build.
 func (s *session) warnOfSameImage(b api.Build) (warnings []string) {
+	name := s.standingOf(line{Build: b}).Name
 	for i, entry := range govern.InForce(s.history).Allow {
-		if !mayAllow(entry, b) && s.allowsSameImage(entry, b) {
+		isRevokedWithIt := name != "" && entry.Name == name
+		if !mayAllow(entry, b) && !isRevokedWithIt && s.allowsSameImage(entry, b) {
 			warnings = append(warnings, fmt.Sprintf("entry %d may allow the same image on other firmware or machines", i+1))
 		}
 	}

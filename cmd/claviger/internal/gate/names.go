@@ -8,8 +8,8 @@ import (
 )
 
 // firstNameCaution lists what reads a policy's documents in release 0.13.0 and before.
-const firstNameCaution = "this is the first name in %s. Even if it is removed again, these then need claviger 0.14.0: " +
-	"every command that reads this policy, such as policy, key, secret, audit, repair, console and the admin API; " +
+const firstNameCaution = "this is the first name in %s. As soon as you sign, and even if it is removed again, these need claviger 0.14.0: " +
+	"every command that reads this policy, such as policy, key rotate, secret, audit, console and the admin API; a repair with your journal; " +
 	"pods; the agent's paths that contain the policy's name; Client.Policy in Go; " +
 	"and a workload that compares two roots of a key version after a restore. Other requests of older workloads keep working"
 

@@ -33,10 +33,11 @@ that name, so it also names or renames a build that is allowed already. Commands
   claviger policy allow acme/orders C:4fe6… --name orders-1.4.2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			build, err := parseBuild(s, "BUILD", strings.Join(args[1:], " "))
+			build, warnings, err := admin.ParseAddition("BUILD", strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
+			printWarnings(s, warnings)
 			build.Name, err = admin.ParseName("--name", name)
 			if err != nil {
 				return err
