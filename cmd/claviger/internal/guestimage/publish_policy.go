@@ -96,7 +96,10 @@ func (p *publisher) approve(ctx context.Context, title string, plan *admin.Plan)
 		p.s.Notice(title + ": this has been signed already.")
 		return plan, nil
 	}
-	says := slices.Concat(plan.Says, plan.Warnings.TextsBeyond(plan.Says))
+	says := slices.Clone(plan.Says)
+	for _, text := range plan.Warnings.TextsBeyond(plan.Says) {
+		says = append(says, "WARNING: "+text)
+	}
 	for _, ending := range plan.Ends {
 		says = slices.Concat(says, []string{"this ENDS the following proposal"}, ending.Describe())
 	}

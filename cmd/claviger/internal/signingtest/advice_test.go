@@ -236,6 +236,9 @@ func (m *meeting) repairPolicy() bool {
 		if !m.isConfirmed() {
 			m.signRound("--confirm")
 		}
+		if !m.isConfirmed() && m.hasNoJournal() {
+			m.confirmWithoutJournal()
+		}
 		if m.isConfirmed() {
 			m.model.repairers = m.presentApprovers()
 			if m.step.has("started") {
@@ -245,6 +248,19 @@ func (m *meeting) repairPolicy() bool {
 		}
 	}
 	return false
+}
+
+func (m *meeting) hasNoJournal() bool {
+	return !slices.ContainsFunc(m.people, func(name string) bool { return !strings.Contains(m.outputs[name], "found no journal") })
+}
+
+// confirmWithoutJournal runs the two commands that repair names if it has found no journal.
+func (m *meeting) confirmWithoutJournal() {
+	for _, command := range [][]string{{"policy", "reopen", m.model.name}, {"policy", "registers", m.model.name, "--confirm"}} {
+		for _, signer := range m.presentApprovers() {
+			m.runAs(signer, command...)
+		}
+	}
 }
 
 // playWholeRepair may end without a confirmation, because people who must sign may be absent.
