@@ -21,8 +21,7 @@
 //
 // The host cannot read, change or forge a blob, unless it has a revoked build's key of a version that is not disabled yet.
 // It can delete a blob or replay an older one, and it sees a blob's size, policy and
-// key name. Data that must not be rolled back, such as a balance, belongs in a map of package
-// [github.com/claviger/claviger/enclave/app].
+// key name. Data that must not be rolled back, such as a balance, belongs in a state: see [Keys.UpdateState].
 //
 // # The pin
 //
@@ -41,7 +40,7 @@
 // # Rotations, outages and revocations
 //
 // A blob names the version of its key. Sealing uses the newest version, and needs an answer from the cluster that is at most one
-// second old. So a program cannot seal during an outage. Unsealing needs the cluster only to fetch a key. The package promises:
+// second old. So a program cannot seal during an outage, unless its pin has seal_offline. Unsealing needs the cluster only to fetch a key. The package promises:
 //
 //   - A key that was in use keeps unsealing for at least 30 minutes of an outage. After an hour, the keys are dropped.
 //   - A revoked build that reaches the cluster stops sealing and unsealing within 10 seconds. A host can delay that by causing an outage.
@@ -73,7 +72,7 @@
 //
 // # Which package for which job
 //
-//   - Seal blobs and files, get a key for another library or an attestation token, or receive files that were encrypted with age: this package.
+//   - Seal blobs and files, keep a small state without rollback, get a key for another library or an attestation token, or receive files that were encrypted with age: this package.
 //   - Do the same from another language: 'claviger agent -- PROGRAM'.
 //   - Write a service with rollback-protected storage and end-to-end encrypted requests: [github.com/claviger/claviger/enclave/app].
 //   - Test either kind of program against moves, upgrades and outages: [github.com/claviger/claviger/enclave/app/apptest].

@@ -8,7 +8,7 @@ import (
 // These errors say why the program has no key. Match them with [errors.Is]. The returned error's text has the details.
 var (
 	// ErrConfig means that the pin, an argument or an environment variable is invalid, or does not fit this build or machine.
-	// It also means that the policy has no capacity for another key name.
+	// It also means that the policy has no capacity for another key name or state.
 	ErrConfig = sealing.ErrConfig
 
 	// ErrUnavailable means that the cluster did not serve the request in time, that no node could be trusted, or that this
@@ -41,4 +41,8 @@ var (
 
 	// ErrDamaged means that the blob was altered or truncated, or was sealed with other additional data.
 	ErrDamaged = seal.ErrDamaged
+
+	// ErrStale means that the blob of a state is not its newest: the host has rolled it back, deleted it, or cloned the program.
+	// An update also returns it if other processes have overtaken it, so that its outcome is unknown.
+	ErrStale = sealing.ErrStale
 )

@@ -11,6 +11,7 @@ TOKEN = open(os.environ["CREDENTIALS_DIRECTORY"] + "/vault-token").read()
 
 def main() -> None:
     vault = hvac.Client(url=ADDRESS, token=TOKEN)
+    vault.adapter.session.trust_env = False  # never send secrets through a proxy
     db = vault.secrets.kv.v2.read_secret_version(path="db")["data"]["data"]
     print("database user:", db["DB_USER"])
 

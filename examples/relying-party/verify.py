@@ -5,6 +5,15 @@ from typing import Any
 import jwt
 
 
+def is_patched_sgx(appraisal: dict[str, Any]) -> bool:
+    """Tells whether the only warning is the TCB status of a fully patched SGX server, and the policy accepts it."""
+    verifier = appraisal["ear_verifier_claims"]
+    if appraisal["ear_status"] != "warning" or not verifier["github.com/claviger/verdict/v1"]["ok"]:
+        return False
+    warnings = [name for name, value in appraisal["ear_trustworthiness_vector"].items() if not -32 <= value < 32]
+    return warnings == ["hardware"] and verifier["github.com/claviger/claims/v1"]["tcb"]["status"] == "SWHardeningNeeded"
+
+
 def verify(token: str, *, jwks: dict[str, Any], issuer: str, constraint: str, nonce: str, report_data: bytes) -> dict[str, Any]:
     """Returns the claims about the enclave. Raises jwt.PyJWTError unless the result is acceptable."""
     result = jwt.decode(
@@ -19,7 +28,7 @@ def verify(token: str, *, jwks: dict[str, Any], issuer: str, constraint: str, no
     verdict = appraisal["ear_verifier_claims"]["github.com/claviger/verdict/v1"]
     if verdict.get("constraint") != constraint:
         raise jwt.InvalidTokenError("the result is not for our constraint")
-    if result["ear_status"] != "affirming":
+    if result["ear_status"] != "affirming" and not is_patched_sgx(appraisal):
         raise jwt.InvalidTokenError("the status is not affirming")
     if result["eat_nonce"] != nonce:
         raise jwt.InvalidTokenError("the result is not for our nonce")

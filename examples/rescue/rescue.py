@@ -36,6 +36,7 @@ REALMS = ("hw", "sim", "hw-debug", "sim-debug")
 ORDER = 2**252 + 27742317777372353535851937790883648493
 CHUNK = 65536 + 16
 HEADER = struct.Struct(">8s32sQQ32sHH")
+STATE_HEADER = struct.Struct(">8sQ32sHH")
 WRAPPED = "claviger/wrapped-secrets/v1"
 ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, EOFError, KeyError, ValueError, RuntimeError)
 
@@ -261,6 +262,8 @@ def open_chunks(key: bytes, body: memoryview) -> bytes:
 
 
 def open_blob(cluster: Cluster, blob: bytes, additional: bytes) -> bytes:
+    if blob.startswith(b"CLVSTAT1"):
+        raise RescueError("format", "this is the blob of a state: use the command 'state'")
     if len(blob) < HEADER.size or not blob.startswith(b"CLVSEAL1"):
         raise RescueError("format", "this is not a sealed blob, or its header is damaged")
     _, cluster_id, generation, counter, root_id, c, n = HEADER.unpack_from(blob)
@@ -282,6 +285,19 @@ def open_blob(cluster: Cluster, blob: bytes, additional: bytes) -> bytes:
             note(f"opened with {key}, realm {realm}, {root}")
             return plaintext
     raise RescueError("payload", "wrong additional data, or the blob is damaged")
+
+
+def open_state(cluster: Cluster, blob: bytes) -> bytes:
+    if len(blob) < STATE_HEADER.size or not blob.startswith(b"CLVSTAT1"):
+        raise RescueError("format", "this is not the blob of a state, or its header is damaged")
+    _, version, _, n, r = STATE_HEADER.unpack_from(blob)
+    end = STATE_HEADER.size + n + r
+    name = blob[STATE_HEADER.size : STATE_HEADER.size + n]
+    if not version or r > 1024 or len(blob) < end or not re.fullmatch(b"[!-~]{1,128}", name):
+        raise RescueError("format", "the state's header is damaged")
+    data = open_blob(cluster, blob[end:], blob[:end])
+    note(f"this is version {version} of the state {name.decode()}; a newer one may exist")
+    return data
 
 
 def open_transit(cluster: Cluster, constraint: str, name: str, value: bytes, context: bytes, associated: bytes) -> bytes:
@@ -357,6 +373,9 @@ def parse_arguments() -> argparse.Namespace:
     blob.add_argument("file", help="the blob, or - for standard input")
     add_data_option(blob, "--additional-data")
 
+    state = commands.add_parser("state", parents=[common], help="open the blob of a state")
+    state.add_argument("file", help="the blob, or - for standard input")
+
     transit = commands.add_parser("transit", parents=[common], help="decrypt a transit value")
     add = transit.add_argument
     add("file", help="a file with one value, or - for standard input")
@@ -396,6 +415,8 @@ def main() -> int:
         cluster = load_cluster(args.snapshot, args.share_key, args.share)
         if args.command == "blob":
             result = open_blob(cluster, read_input(args.file), args.additional_data)
+        elif args.command == "state":
+            result = open_state(cluster, read_input(args.file))
         elif args.command == "transit":
             value = read_input(args.file)
             result = open_transit(cluster, args.policy, args.name, value, args.context, args.associated_data)

@@ -98,6 +98,13 @@ class Vectors(unittest.TestCase):
         file = load("blobs.json")
         self.check_all(file, check)
 
+    def test_states(self) -> None:
+        def check(v: Any) -> None:
+            self.assertEqual(rescue.open_state(cluster_of(file), unhex(v["blob"])).hex(), v["data"])
+
+        file = load("states.json")
+        self.check_all(file, check)
+
     def test_transit(self) -> None:
         def check(v: Any) -> None:
             inputs = (v["value"].encode(), unhex(v["context"]), unhex(v["associated_data"]))

@@ -2,10 +2,12 @@ package manual
 
 import (
 	"bytes"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
@@ -13,8 +15,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -23,6 +27,8 @@ const (
 	ordersAgent = "claviger agent --machine m1 --image orders --policy dev/orders "
 	sealByCurl  = `curl -sSf -o /dev/null -H "Authorization: Bearer $CLAVIGER_AGENT_TOKEN" -H "Additional-Data: -" -d x $CLAVIGER_AGENT/v1/claviger/seal/orders`
 )
+
+var streamMiB = flag.Int("stream.mib", 256, "the size of the file in TestStreamsNeedConstantMemory")
 
 func TestAgentRunsAProgram(t *testing.T) {
 	testtier.Long(t)
@@ -45,7 +51,11 @@ func TestAgentRunsAProgram(t *testing.T) {
 
 	// A program can still seal after a signal. If it does not exit, it ends with the agent.
 	r.writeFile("stubborn", []byte(`trap '`+sealByCurl+` && echo sealed' TERM; echo "started $$"; while :; do sleep 0.1; done`))
-	agent := r.startInBackground("exec " + ordersAgent + "-- sh stubborn")
+	asOtherUser := ""
+	if _, err := exec.LookPath("setpriv"); err == nil && os.Geteuid() == 0 { // a change of user clears the parent's death signal
+		asOtherUser = "setpriv --reuid 65534 "
+	}
+	agent := r.startInBackground("exec " + ordersAgent + "-- " + asOtherUser + `sh -c "$(cat stubborn)"`)
 	program := awaitMatch(t, agent, `started (\d+)\n`)
 	signalProcess(t, agent, syscall.SIGTERM)
 	awaitMatch(t, agent, `(sealed)`)
@@ -122,5 +132,30 @@ func TestHundredLargeBodiesNeedLittleMemory(t *testing.T) {
 	t.Logf("%d were served and %d refused, with a peak of %d MiB", served, refused, peak)
 	if served == 0 || served+refused != len(outcomes) || peak == 0 || peak > maxPeakMiB {
 		t.Errorf("want at most %d MiB, and no other outcome:\n%s", maxPeakMiB, all)
+	}
+}
+
+// The tutorial's program seals and opens a file that is larger than the agent's memory.
+func TestStreamsNeedConstantMemory(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	const maxPeakMB = 150
+	shelltest.NeedPrograms(t, "python3")
+	r := readerWithDev(t)
+	r.runCommand("claviger init guest orders")
+	_, section, _ := strings.Cut(repo.ReadFile(t, languagesTutorial), "## Seal a large file")
+	r.writeFile("stream.py", []byte(markdowntest.First(t, section, "python")))
+	r.writeFile("both", []byte(fmt.Sprintf(`truncate -s %dM video
+python3 stream.py seal label video sealed
+python3 stream.py unseal label sealed copy
+cmp video copy
+truncate -s -65552 sealed
+python3 stream.py unseal label sealed cut 2>/dev/null || true
+awk '/VmHWM/ {print "peak", int($2 * 1.024 / 1000)}' /proc/$PPID/status`, *streamMiB)))
+	output := r.runCommand(ordersAgent+"-- sh -e both && test ! -e cut", `^peak \d+$`)
+	peak, _ := strconv.Atoi(regexp.MustCompile(`peak (\d+)`).FindStringSubmatch(output)[1])
+	t.Logf("with %d MiB, the agent had a peak of %d MB", *streamMiB, peak)
+	if peak == 0 || peak > maxPeakMB {
+		t.Errorf("want at most %d MB", maxPeakMB)
 	}
 }

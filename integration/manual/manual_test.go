@@ -29,7 +29,7 @@ func TestManual(t *testing.T) {
 	for name, follow := range map[string]func(*pageReader){
 		"first-key": followFirstKey, "existing-service": followExistingService, "first-app": followAppGuides, "first-function": followFirstFunction,
 		"approvers": followApproverGuides, "evidence": followEvidenceGuides, "audit": followAuditGuide, "sealing": followSealing,
-		"languages": followSealingInAnyLanguage,
+		"languages": followSealingInAnyLanguage, "state": followState,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newPageReader(t, env)

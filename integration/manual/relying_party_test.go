@@ -196,21 +196,49 @@ func resultCases(r *pageReader) map[string]resultCase {
 	good = attested(ours+"--machine laptop --image orders --constraint $BUILD", "affirming", "^accepted sgx$")
 	r.runCommand("claviger sim quote --machine laptop --image orders --out copied.bin")
 	foreignBuild := regexp.MustCompile(`(?m)^MRENCLAVE +(\w+)`).FindStringSubmatch(r.runCommand("claviger attest --sim claviger-dev/world.json --machine attic --image foreign"))[1]
+	outdated := attested(ours+"--machine cellar --image orders --out-of-date-tcb --constraint $BUILD", "warning", "status is not affirming")
 	forged := signedAgain(r.t, good, nil, "(?i)signature verification failed")
 	forged.JWKS = good.JWKS
 	return map[string]resultCase{
-		"a good result":        good,
-		"a foreign constraint": attested(ours+"--machine attic --image foreign --constraint C:"+foreignBuild, "affirming", "not for our constraint"),
-		"a copied quote":       attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD`, "affirming", "does not have our report data"),
-		"no constraint":        attested(ours+"--machine laptop --image orders", "none", "not for our constraint"),
-		"another nonce":        attested("--report-data $HASH --machine laptop --image orders --constraint $BUILD", "affirming", "not for our nonce"),
-		"a signed refusal":     attested(ours+"--machine attic --image foreign --constraint $BUILD", "contraindicated", "status is not affirming"),
-		"outdated firmware":    attested(ours+"--machine cellar --image orders --out-of-date-tcb --constraint $BUILD", "warning", "status is not affirming"),
-		"another key":          forged,
-		"signed again":         signedAgain(r.t, good, nil, good.want),
-		"another issuer":       signedAgain(r.t, good, map[string]any{"iss": "urn:claviger:cluster:" + strings.Repeat("0", 64)}, `Invalid issuer|"iss"`),
-		"expired":              signedAgain(r.t, good, map[string]any{"exp": time.Now().Add(-5 * time.Minute).Unix()}, `has expired|"exp"`),
+		"a good result":                       good,
+		"a foreign constraint":                attested(ours+"--machine attic --image foreign --constraint C:"+foreignBuild, "affirming", "not for our constraint"),
+		"a copied quote":                      attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD`, "affirming", "does not have our report data"),
+		"no constraint":                       attested(ours+"--machine laptop --image orders", "none", "not for our constraint"),
+		"another nonce":                       attested("--report-data $HASH --machine laptop --image orders --constraint $BUILD", "affirming", "not for our nonce"),
+		"a signed refusal":                    attested(ours+"--machine attic --image foreign --constraint $BUILD", "contraindicated", "status is not affirming"),
+		"outdated firmware":                   outdated,
+		"a patched SGX server":                withStatus(r.t, outdated, "SWHardeningNeeded", nil, good.want),
+		"one that also needs a configuration": withStatus(r.t, outdated, "SWHardeningNeeded", map[string]any{"configuration": 32}, outdated.want),
+		"another key":                         forged,
+		"signed again":                        signedAgain(r.t, good, nil, good.want),
+		"another issuer":                      signedAgain(r.t, good, map[string]any{"iss": "urn:claviger:cluster:" + strings.Repeat("0", 64)}, `Invalid issuer|"iss"`),
+		"expired":                             signedAgain(r.t, good, map[string]any{"exp": time.Now().Add(-5 * time.Minute).Unix()}, `has expired|"exp"`),
 	}
+}
+
+// withStatus gives a result another TCB status, and changes values of its trustworthiness vector.
+func withStatus(t *testing.T, c resultCase, status string, vector map[string]any, want string) resultCase {
+	t.Helper()
+	submodules := claimsOf(t, c)["submods"].(map[string]any)
+	for _, submodule := range submodules {
+		appraisal := submodule.(map[string]any)
+		maps.Copy(appraisal["ear_trustworthiness_vector"].(map[string]any), vector)
+		claims := appraisal["ear_verifier_claims"].(map[string]any)["github.com/claviger/claims/v1"].(map[string]any)
+		claims["tcb"].(map[string]any)["status"] = status
+	}
+	return signedAgain(t, c, map[string]any{"submods": submodules}, want)
+}
+
+func claimsOf(t *testing.T, c resultCase) (claims map[string]any) {
+	t.Helper()
+	payload, err := base64.RawURLEncoding.DecodeString(strings.Split(c.Token, ".")[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := json.Unmarshal(payload, &claims); err != nil {
+		t.Fatal(err)
+	}
+	return claims
 }
 
 // signedAgain changes claims that no request can choose. It signs the result with a key of the test, which the case then trusts.
@@ -218,16 +246,10 @@ func signedAgain(t *testing.T, c resultCase, changes map[string]any, want string
 	t.Helper()
 	encoding := base64.RawURLEncoding
 	parts := strings.Split(c.Token, ".")
-	payload, err := encoding.DecodeString(parts[1])
-	if err != nil {
-		t.Fatal(err)
-	}
-	var claims map[string]any
-	if err := json.Unmarshal(payload, &claims); err != nil {
-		t.Fatal(err)
-	}
+	claims := claimsOf(t, c)
 	maps.Copy(claims, changes)
-	if payload, err = json.Marshal(claims); err != nil {
+	payload, err := json.Marshal(claims)
+	if err != nil {
 		t.Fatal(err)
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))

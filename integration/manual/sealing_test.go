@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
@@ -40,4 +41,10 @@ func followSealing(r *pageReader) {
 	// A clone lacks the development pin. It compiles, and runs after one command.
 	r.runCommand("rm claviger.json && ! go run .", "run 'claviger init seal \\.'")
 	r.runCommand("claviger init seal . && go run .", "contains: two chairs")
+}
+
+func followState(r *pageReader) {
+	shelltest.NeedPrograms(r.t, debianPython)
+	r.followPage("docs/tutorials/state.md")
+	r.runCommand("rm counter.state && ! go run -C orders .", "not the newest state: the blob is missing")
 }

@@ -35,7 +35,7 @@ type pageReader struct {
 }
 
 var (
-	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js)|[Aa]pp\\.(?:py|mjs|java))`:\n\n)?" + markdowntest.BlockPattern)
+	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js)|(?:[Aa]pp|counter|stream)\\.(?:py|mjs|java))`:\n\n)?" + markdowntest.BlockPattern)
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|api|sim pcs)\b|notes/notes$`)

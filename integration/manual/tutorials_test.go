@@ -40,6 +40,7 @@ const installedVariable = "CLAVIGER_TEST_TUTORIAL_COMMANDS"
 var tutorials = map[string]func(*pageReader){
 	"sealing":              followSealing,
 	"sealing-any-language": followSealingInAnyLanguage,
+	"state":                followState,
 	"first-key":            followFirstKey,
 	"existing-service":     followExistingService,
 	"first-app":            followFirstApp,

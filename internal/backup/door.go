@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
@@ -92,7 +93,7 @@ func (d *Door) isAuthorized(r *http.Request) bool {
 	if r.Method != http.MethodPost && r.Method != http.MethodHead {
 		return false
 	}
-	token, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+	token := cmp.Or(httpserver.BearerToken(r), r.Header.Get("Authorization")) // the scheme is optional
 	return subtle.ConstantTimeCompare([]byte(token), []byte(d.token)) == 1
 }
 

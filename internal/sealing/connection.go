@@ -2,6 +2,7 @@
 package sealing
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// ConnectionConfig describes a process's connection to its cluster. Only Offline is optional.
+// ConnectionConfig describes a process's connection to its cluster. The last three fields are optional.
 type ConnectionConfig struct {
 	Place   *platform.Place
 	Cluster *client.Client
@@ -28,6 +29,10 @@ type ConnectionConfig struct {
 	NewAddresses string
 	// Offline is how long keys stay in memory after the cluster's last answer. Zero means blobs.OfflineLimit.
 	Offline time.Duration
+	// SealOffline is how long after that answer new blobs are still sealed. Zero means that sealing needs the cluster.
+	SealOffline time.Duration
+	// LogsOutages says that the process logs outages and refusals itself, so that each name need not repeat them.
+	LogsOutages bool
 }
 
 // Connection is what all names of one process share. A Go program has one name, and the agent has one for each that its programs use.
@@ -56,13 +61,15 @@ func (c *Connection) Keys(name string) (_ *Keys, err error) {
 	}
 	k := &Keys{name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy)}
 	k.ring, err = blobs.New(blobs.Config{
-		Cluster:    c.Cluster,
-		Keys:       k.policyKeys,
-		Name:       k.blobKeyName(),
-		Log:        c.Log,
-		Offline:    c.Offline,
-		AddHint:    c.AddHint,
-		RecordHold: recordHold,
+		Cluster:          c.Cluster,
+		Keys:             k.policyKeys,
+		Name:             k.blobKeyName(),
+		Log:              c.Log,
+		Offline:          c.Offline,
+		SealOffline:      c.SealOffline,
+		OwnerLogsOutages: c.LogsOutages,
+		AddHint:          c.AddHint,
+		RecordHold:       recordHold,
 	})
 	if err != nil {
 		return nil, err
@@ -81,3 +88,11 @@ func (c *Connection) OwningKeys(name string) (*Keys, error) {
 }
 
 func (c *Connection) close() error { return errors.Join(c.Cluster.Close(), c.Place.Close()) }
+
+// CheckSealOffline returns an error unless sealing may continue for that long, while keys stay in memory for offline or by default.
+func CheckSealOffline(d, offline time.Duration) error {
+	if limit := cmp.Or(offline, blobs.OfflineLimit); d < 0 || d > limit {
+		return fmt.Errorf("%s is not between 0s and %s, after which the keys are dropped", d, limit)
+	}
+	return nil
+}

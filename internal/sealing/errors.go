@@ -24,6 +24,7 @@ var (
 	ErrKeyVersion  = errors.New("claviger: the key version is not available")
 	ErrUnconfirmed = errors.New("claviger: the policy awaits its repair")
 	ErrClosed      = errors.New("claviger: the keys are closed")
+	ErrStale       = errors.New("claviger: this is not the newest state")
 )
 
 // errNotFound is the cluster's answer both for an unknown policy and for an unknown key version.

@@ -23,6 +23,8 @@ type Keys struct {
 	conn       *Connection
 	policyKeys *workloadkeys.Keys
 	ring       *blobs.Ring
+	positions  positions
+	updates    turns // of states
 	closed     atomic.Bool
 	ownsConn   bool // Close also closes the place and the client
 }
@@ -54,6 +56,9 @@ func (k *Keys) rawKeyName(name string) string { return k.name + "/key/" + name }
 
 // Seal implements claviger.Keys.Seal.
 func (k *Keys) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
+	if err := checkAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	blob, err := k.ring.Sealer().Seal(ctx, plaintext, additionalData)
 	return blob, k.conn.explainError(ctx, err)
 }
@@ -63,12 +68,18 @@ func (k *Keys) Unseal(ctx context.Context, blob, additionalData []byte) ([]byte,
 	if k.closed.Load() { // also for a blob that is refused without a key
 		return nil, ErrClosed
 	}
+	if err := checkAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	plaintext, err := k.ring.Sealer().Unseal(ctx, blob, additionalData)
 	return plaintext, k.conn.explainError(ctx, err)
 }
 
 // Writer implements claviger.Keys.Writer.
 func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte) (io.WriteCloser, error) {
+	if err := checkAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	w, err := k.ring.Sealer().Writer(ctx, dst, additionalData)
 	return w, k.conn.explainError(ctx, err)
 }
@@ -78,6 +89,9 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 	if k.closed.Load() {
 		return nil, ErrClosed
 	}
+	if err := checkAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	r, err := k.ring.Sealer().Reader(ctx, src, additionalData)
 	return r, k.conn.explainError(ctx, err)
 }
@@ -86,6 +100,9 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 func (k *Keys) Outdated(ctx context.Context, blob []byte) (bool, error) {
 	if k.closed.Load() {
 		return false, ErrClosed
+	}
+	if _, size, err := parseStateHeader(blob); err == nil {
+		blob = blob[size:]
 	}
 	h, err := seal.Inspect(bytes.NewReader(blob))
 	if err != nil {

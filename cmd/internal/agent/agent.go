@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -78,7 +79,7 @@ type Agent struct {
 	lastPoll atomic.Pointer[api.HoldReply] // points to a zero reply after a failed poll
 }
 
-// outage describes a series of consecutive polls that the cluster has not answered.
+// outage describes a series of consecutive polls that the cluster has not answered, or has refused because the policy is closed.
 type outage struct {
 	since time.Time
 	err   error // of the last poll
@@ -117,6 +118,15 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 func (a *Agent) Status() error {
 	_, err := a.currentCache()
 	return err
+}
+
+// LimitWait returns a context for a call that may need the cluster. It ends after MaxOutageWait, counted from the start of an outage if
+// there is one. So once an outage is known, such a call fails at once, with the cause.
+func (a *Agent) LimitWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	if o := a.outage.Load(); o != nil {
+		return context.WithDeadlineCause(ctx, o.since.Add(MaxOutageWait), o.err)
+	}
+	return context.WithTimeout(ctx, MaxOutageWait)
 }
 
 // currentCache returns the cache, or the reason why the agent is not serving.
@@ -183,7 +193,11 @@ func (a *Agent) stopServing(reason error) {
 	before := a.admission.Swap(&admission{err: reason})
 	// Log only a change: the agent was serving until now, or the reason has switched between a refusal and an outage.
 	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(reason, ErrRefused) {
-		a.Log.Error("the agent has stopped serving and cleared its cache", "error", reason)
+		message := "the agent has stopped serving and cleared its cache"
+		if !errors.Is(reason, ErrRefused) { // unsealing has its own limit
+			message = "the agent has cleared its cache, and has stopped serving Vault's API"
+		}
+		a.Log.Error(message, "error", reason)
 	}
 }
 
@@ -247,7 +261,7 @@ func (a *Agent) checkAdmission(ctx context.Context) error {
 
 	earlier := a.outage.Load()
 	switch {
-	case !errors.Is(err, ErrAway):
+	case !errors.Is(err, ErrAway) && refusal.RepairOf(err) != refusal.Reopening:
 		a.outage.Store(nil)
 	case earlier == nil:
 		a.outage.Store(&outage{since: pollStart, err: err})

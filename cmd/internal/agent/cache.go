@@ -143,7 +143,7 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
 	timeout := MaxOutageWait
 	if o := a.outage.Load(); o != nil {
-		if canUseStale {
+		if canUseStale && errors.Is(o.err, ErrAway) {
 			return old.value.(V), nil
 		}
 		timeout -= time.Since(o.since)

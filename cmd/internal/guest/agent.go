@@ -23,12 +23,14 @@ import (
 // agentFlags are the flags of 'agent'.
 type agentFlags struct {
 	flags
-	http       vault.Door
-	endpoints  []agent.Door
-	offline    time.Duration
-	hasOffline bool // the user has set --offline
-	auditFile  string
-	user       string
+	http            vault.Door
+	endpoints       []agent.Door
+	offline         time.Duration
+	hasOffline      bool // the user has set --offline
+	sealOffline     time.Duration
+	auditFile       string
+	user            string
+	programNotifies bool
 }
 
 // AgentCommand returns the command 'agent'. It serves secrets, keys and certificates to programs, through interfaces that they
@@ -42,7 +44,8 @@ func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 See docs/tutorials/sealing-any-language.md, docs/tutorials/existing-service.md, and docs/how-to/kubernetes.md for --pod.
 
 With -- PROGRAM, the agent listens on loopback, and starts the program with $` + agentenv.Address + ` and $` + agentenv.Token + `, and with the
-same values in $` + agentenv.VaultAddress + ` and $` + agentenv.VaultToken + `, unless the environment names another Vault. It forwards signals to the program, and exits with its code.
+same values in $` + agentenv.VaultAddress + ` and $` + agentenv.VaultToken + `, unless the environment names another Vault. It gives the program the terminal, forwards signals to it, and exits with its code.
+So the program must stay in the foreground.
 
 The agent caches responses in memory. Every 5 seconds it checks that the policy still allows this build, and clears the cache if not.
 While the cluster is unreachable, Vault's API serves from the cache for the duration of --offline, and so does unsealing. A host that cuts the
@@ -64,8 +67,8 @@ cluster responds.`,
 			if len(args) > 0 {
 				return f.runWithProgram(cmd.Context(), args)
 			}
-			if f.user != "" {
-				return cli.Usagef("--user needs -- PROGRAM")
+			if f.user != "" || f.programNotifies {
+				return cli.Usagef("--user and --program-notifies need -- PROGRAM")
 			}
 			return f.run(cmd.Context(), func(log *slog.Logger, policy string) { log.Info("ready", "policy", policy) })
 		},
@@ -75,6 +78,8 @@ cluster responds.`,
 	flags := cmd.Flags()
 	flags.DurationVar(&f.offline, "offline", agent.DefaultOffline,
 		"how long to serve from the cache while the cluster is unreachable; without this flag, unsealing continues for an hour")
+	flags.DurationVar(&f.sealOffline, "seal-offline", 0, "how long to go on sealing while the cluster is unreachable; a host can hide a rotation for that long")
+	flags.BoolVar(&f.programNotifies, "program-notifies", false, "leave it to the program to tell systemd that it is ready; the unit needs NotifyAccess=all")
 	flags.StringVar(&f.auditFile, "audit-file", "", "append a JSON line for each request to this `file`, and refuse requests that cannot be recorded")
 	flags.StringVar(&f.user, "user", "", "run the program as this `user`, or USER:GROUP, so that it cannot reach the quote device")
 	for _, endpoint := range f.endpoints {
@@ -106,6 +111,12 @@ func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, polic
 	if f.offline < agent.MinOffline {
 		return cli.Usagef("--offline %s is too short: use at least %s", f.offline, agent.MinOffline)
 	}
+	if f.sealOffline != 0 && !f.http.Seals() {
+		return cli.Usagef("--seal-offline needs --listen or -- PROGRAM")
+	}
+	if err := sealing.CheckSealOffline(f.sealOffline, f.unsealOffline()); err != nil {
+		return cli.Usagef("--seal-offline: %w", err)
+	}
 	flushLog := f.s.QueueLog()
 	defer flushLog()
 	log, err := daemon.Log{}.Logger(f.s)
@@ -123,6 +134,9 @@ func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, polic
 		}
 		return a.Run(ctx, enabled, func() error {
 			ready(log, sess.policy)
+			if f.programNotifies {
+				return nil
+			}
 			return notifyReady(f.s.Getenv("NOTIFY_SOCKET"))
 		})
 	})
@@ -165,11 +179,19 @@ func (f *agentFlags) sealingConnection(sess *session, log *slog.Logger) *sealing
 		Log:          log,
 		AddHint:      sess.explainRefusal,
 		NewAddresses: "give the agent a cluster file with their addresses",
-	}
-	if f.hasOffline { // by default, unsealing keeps the root package's promise
-		cfg.Offline = f.offline
+		Offline:      f.unsealOffline(),
+		SealOffline:  f.sealOffline,
+		LogsOutages:  true,
 	}
 	return sealing.NewConnection(cfg)
+}
+
+// unsealOffline returns zero without --offline, so that unsealing keeps the root package's promise.
+func (f *agentFlags) unsealOffline() time.Duration {
+	if !f.hasOffline {
+		return 0
+	}
+	return f.offline
 }
 
 // enabledEndpoints returns the endpoints that the flags enable. It fails if there are none.

@@ -4,12 +4,14 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"runtime"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/cmd/internal/agent/agentenv"
 )
@@ -56,7 +58,47 @@ func (d *delivery) runUntilAgentEnds() error {
 	runtime.LockOSThread() // the kernel sends the signal when the thread that has started the program ends
 	cmd := d.command()
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	return superviseChild(cmd)
+	// That setting ends when the program changes its user, and does not cover its children.
+	line, err := newLifeline()
+	if err != nil {
+		return fmt.Errorf("tying the program to the agent: %w", err)
+	}
+	defer line.close()
+	return superviseChild(cmd, line.killAtBreak)
+}
+
+// lifeline is a pipe whose reading end the program inherits. The kernel signals the owner of that end when the last writer is gone,
+// with the privileges of the process that has chosen the owner.
+type lifeline struct{ reader, writer int }
+
+func newLifeline() (*lifeline, error) {
+	const lowestNumber = 100 // above the sockets that systemd passes
+	var ends [2]int
+	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
+		return nil, err
+	}
+	defer unix.Close(ends[0])
+	inherited, err := unix.FcntlInt(uintptr(ends[0]), unix.F_DUPFD, lowestNumber)
+	if err != nil {
+		return nil, errors.Join(err, unix.Close(ends[1]))
+	}
+	return &lifeline{reader: inherited, writer: ends[1]}, nil
+}
+
+// killAtBreak leaves the program to Pdeathsig alone if a sandbox lacks these calls.
+func (l *lifeline) killAtBreak(target int) {
+	for _, call := range [][2]int{{unix.F_SETSIG, int(syscall.SIGKILL)}, {unix.F_SETOWN, target}, {unix.F_SETFL, unix.O_ASYNC}} {
+		if _, err := unix.FcntlInt(uintptr(l.reader), call[0], call[1]); err != nil {
+			return
+		}
+	}
+}
+
+// close spares the processes that the program has left behind, as its own exit would.
+func (l *lifeline) close() {
+	_, _ = unix.FcntlInt(uintptr(l.reader), unix.F_SETFL, 0) // these fail only for a closed descriptor
+	_ = unix.Close(l.reader)
+	_ = unix.Close(l.writer)
 }
 
 // bringUpLoopback is for a Nitro Enclave, whose init process configures no network interface.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/signal"
 	"os/user"
 	"path/filepath"
 	"runtime"
@@ -18,7 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/interrupt"
 )
 
 // keysDir is where a program finds its keys if root has started it. Each program has its own mount there.
@@ -151,7 +149,7 @@ func (d *delivery) runAsChild() (err error) {
 	if err := d.writeFiles(dir); err != nil {
 		return err
 	}
-	return superviseChild(d.command())
+	return superviseChild(d.command(), nil)
 }
 
 func (d *delivery) command() *exec.Cmd {
@@ -161,69 +159,6 @@ func (d *delivery) command() *exec.Cmd {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(u.uid), Gid: uint32(u.gid), Groups: u.groups}
 	}
 	return cmd
-}
-
-// superviseChild starts a program, forwards signals to it, and returns its exit code as waitForProgram does.
-func superviseChild(cmd *exec.Cmd) error {
-	releaseInterrupts := interrupt.Hold()
-	defer releaseInterrupts()
-	signals := make(chan os.Signal, 16)
-	signal.Notify(signals)
-	defer signal.Stop(signals)
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	ended := make(chan error, 1)
-	defer cmd.Process.Release()
-	go func() { ended <- waitForProgram(cmd.Process.Pid, os.Getpid() == 1) }()
-	for {
-		select {
-		case sig := <-signals:
-			if shouldForward(sig) {
-				_ = cmd.Process.Signal(sig) // fails only if the program has already exited
-			}
-		case err := <-ended:
-			return err
-		}
-	}
-}
-
-// shouldForward reports whether to forward a signal to the program. It excludes signals that concern only this process, and those that
-// the terminal has already sent to the program as part of the foreground process group.
-func shouldForward(sig os.Signal) bool {
-	switch sig {
-	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
-		return false
-	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH:
-		group, err := unix.IoctlGetInt(0, unix.TIOCGPGRP) // the foreground group of the terminal on standard input
-		return err != nil || group != unix.Getpgrp()
-	}
-	return true
-}
-
-// waitForProgram waits for the process with the ID program, and returns a non-zero exit code as an error. With
-// reapOrphans it also reaps all other children. The first process of a container must do so, because it inherits all orphans.
-func waitForProgram(program int, reapOrphans bool) error {
-	waitTarget := program
-	if reapOrphans {
-		waitTarget = -1 // any child
-	}
-	for {
-		var status syscall.WaitStatus
-		pid, err := syscall.Wait4(waitTarget, &status, 0, nil)
-		switch {
-		case err != nil && err != syscall.EINTR:
-			return err
-		case pid != program:
-			// An orphan has exited, or the call was interrupted. Keep waiting.
-		case status.Signaled():
-			return cli.Ended(128 + int(status.Signal())) // as shells report a signal
-		case status.ExitStatus() != 0:
-			return cli.Ended(status.ExitStatus())
-		default:
-			return nil
-		}
-	}
 }
 
 // makeMemoryDir creates a temporary directory on an in-memory file system.

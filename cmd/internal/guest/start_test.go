@@ -52,7 +52,7 @@ func TestOrphansAreReaped(t *testing.T) {
 	}
 	// The program ends when the other child is gone. A zombie would still take signals.
 	program := start(fmt.Sprintf("ulimit -t 20; while kill -0 %d; do :; done; exit 7", start("exit 3")))
-	if err := waitForProgram(program, true); err != cli.Ended(7) {
+	if err := waitForProgram(program, true, nil); err != cli.Ended(7) {
 		t.Errorf("got %v, want the program's exit code", err)
 	}
 }

@@ -106,6 +106,10 @@ func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
 
 // cutPowerAndTakeSnapshot recovers the cluster without a loss. The returned function restores it to the moment of that power cut.
 func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
+	return takeSnapshot(t, site, site.recoverWithLoss)
+}
+
+func takeSnapshot(t *testing.T, site *Site, recoverCluster func()) (restore func()) {
 	site.LoseCluster()
 	copied := t.TempDir()
 	mustSucceed(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
@@ -114,17 +118,22 @@ func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
 		site.LoseCluster()
 		mustSucceed(t, os.RemoveAll(filepath.Join(site.nodeDisks, "kds-copy"))) // of an earlier restore
 		mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
-		site.recoverWithLoss()
+		recoverCluster()
 	}
 }
 
 // recoverWithLoss restores the oldest disks. The policies are then unconfirmed, but not closed.
 func (site *Site) recoverWithLoss() {
+	site.recoverAndClose()
+	if err := site.kds.Operate(site.t.Context(), &api.CloseAfterLoss{Enabled: false}); err != nil {
+		site.t.Fatal(err)
+	}
+}
+
+// recoverAndClose is like recoverWithLoss, but leaves the policies closed.
+func (site *Site) recoverAndClose() {
 	ctx := site.t.Context()
 	recovered, err := simcluster.RestartWithLoss(ctx, site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
-	if err == nil {
-		err = recovered.Operate(ctx, &api.CloseAfterLoss{Enabled: false})
-	}
 	if err != nil {
 		site.t.Fatalf("recover the cluster: %v", err)
 	}

@@ -47,6 +47,10 @@ type Config struct {
 	Log  *slog.Logger
 	// Offline replaces OfflineLimit, unless it is zero.
 	Offline time.Duration
+	// SealOffline is how long after the cluster's last answer the Ring still seals with the version of that answer.
+	SealOffline time.Duration
+	// OwnerLogsOutages leaves it to the caller to log when an outage or a refusal begins and ends.
+	OwnerLogsOutages bool
 
 	// AddHint adds a remedy to the cluster's refusal of this build.
 	AddHint func(context.Context, error) error
@@ -80,6 +84,7 @@ type Ring struct {
 	asking      queue // for questions about the policy
 	fetching    queue // for key requests
 	fetcher     fetcher
+	prefetches  atomic.Bool           // Prefetch has been called
 	rechecks    allowance             // of questions that only confirm bad news
 	lastFailure atomic.Pointer[error] // of an attempt at one node, since the last answer
 
@@ -138,19 +143,14 @@ func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
 	return nil
 }
 
-// Prefetch fetches the newest key if the program has blobs, so that they open in an outage that begins before the first call.
-// It follows Connect. A failure is left for that first call to report.
-func (r *Ring) Prefetch(ctx context.Context) {
-	if s := r.state.Load(); s.hasHold && !s.unconfirmed {
-		_, _ = r.awaitKeyForSealing(ctx)
-	}
-}
-
 // ForSealing implements blobkey.Cache. The key reflects every rotation that was at least VersionLease before the call. Otherwise a
-// host could hide a rotation, and new blobs would get a key that a revoked build knows.
+// host could hide a rotation, and new blobs would get a key that a revoked build knows. Config.SealOffline accepts that for a while.
 func (r *Ring) ForSealing(ctx context.Context) (*blobkey.Key, error) {
 	if s := r.state.Load(); s.sealing != nil && r.maySealWithoutAsking(s) {
 		return s.sealing.use(), nil
+	}
+	if e := r.awaitKeyBriefly(ctx); e != nil {
+		return e.use(), nil
 	}
 	e, err := r.awaitKeyForSealing(ctx)
 	if err != nil {
@@ -233,7 +233,10 @@ func (r *Ring) NewestVersion(ctx context.Context) (uint64, error) {
 
 // Ready returns nil, or why the Ring cannot seal. It reports the cluster's last answer, and does not wait.
 func (r *Ring) Ready() error {
-	_, reason := r.state.Load().condition()
+	now, reason := r.state.Load().condition()
+	if now == away && r.keyForOutage() != nil {
+		return nil
+	}
 	return reason
 }
 

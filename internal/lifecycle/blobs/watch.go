@@ -21,7 +21,7 @@ func (r *Ring) askAboutHold(ctx context.Context) answer {
 		a.epoch = hold.Epoch
 		a.live = hold.Live
 		a.unconfirmed = hold.Unconfirmed
-		a.hasHold = hold.Version.Counter > 0
+		a.oldestHeld = hold.Version.Counter
 	}
 	return a
 }
@@ -105,8 +105,10 @@ func (r *Ring) CheckRefusal(ctx context.Context, err error) error {
 // watch keeps the state up to date while the program makes no calls, until the Ring is closed.
 func (r *Ring) watch() {
 	r.spawn(r.renewKeys)
+	var prefetched uint64
 	for pause.For(r.lifetime, pollInterval-time.Since(r.state.Load().askedAt)) == nil {
 		_, _ = r.askUnlessAskedSince(r.lifetime, justAfter(time.Now().Add(-pollInterval)), r.poll)
+		r.prefetchNewVersion(&prefetched)
 	}
 }
 
@@ -139,6 +141,7 @@ func (r *Ring) logCondition(before, after *state) {
 	now, reason := after.condition()
 	switch {
 	case now == was:
+	case r.cfg.OwnerLogsOutages && now != unconfirmed && (was != unconfirmed || now != ready):
 	case now == away:
 		r.cfg.Log.Warn("claviger: the cluster is unavailable, so only the keys in memory can be used", "reason", reason)
 	case now == denied:

@@ -24,7 +24,13 @@ type Source interface {
 // A constraint without a policy has no rotation, so it gets the newest root. So does a policy in a cluster below feature level 17,
 // whose replies do not name their root.
 func ForNewData(ctx context.Context, source Source, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
-	req.Version = api.Version{}
+	const newest = 0
+	return ForCounter(ctx, source, req, newest)
+}
+
+// ForCounter returns the key that ForNewData has returned while counter was the newest version.
+func ForCounter(ctx context.Context, source Source, req api.KeyRequest, counter uint64) (secret.Key, api.KeyReply, error) {
+	req.Version = api.Version{Counter: counter}
 	req.Root = api.ID{}
 	if !strings.HasPrefix(req.Constraint, "POLICY:") {
 		return source.Key(ctx, req)

@@ -55,6 +55,9 @@ type File struct {
 	// Nodes that show an earlier node policy are refused. See the fields of the same names in client.Config.
 	MinNodePolicy      uint64 `json:"min_node_policy,omitempty"`
 	MinNodePolicyEpoch uint64 `json:"min_node_policy_epoch,omitempty"`
+
+	// SealOffline is a duration such as 15m, for which a program seals in an outage. It weakens, so only an embedded pin may set it.
+	SealOffline string `json:"seal_offline,omitempty"`
 }
 
 // Require makes the file refuse nodes that are behind the given epoch or node policy. It replaces the earlier minimums.

@@ -83,7 +83,9 @@ func connect(program *startup.Program, cfg Config) (*sealing.Connection, error) 
 	if err != nil {
 		return nil, errors.Join(err, place.Close())
 	}
-	return newConnection(place, cluster, pin.Policy, cfg.Log), nil
+	conn := newConnection(place, cluster, pin.Policy, cfg.Log)
+	conn.SealOffline, _ = sealOfflineOf(pin) // ParsePin has checked it
+	return conn, nil
 }
 
 func newConnection(place *platform.Place, cluster *client.Client, policy string, log *slog.Logger) *sealing.Connection {

@@ -2,10 +2,12 @@ package pinned
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"strings"
+	"time"
 
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sealing"
@@ -78,5 +80,17 @@ func decodePin(raw []byte) (*clusterfile.File, error) {
 	case pin.MinEpoch == 0:
 		return nil, errors.New("it has no min_epoch")
 	}
+	if _, err := sealOfflineOf(pin); err != nil {
+		return nil, fmt.Errorf("seal_offline: %w", err)
+	}
 	return pin, nil
+}
+
+func sealOfflineOf(pin *clusterfile.File) (time.Duration, error) {
+	d, err := time.ParseDuration(cmp.Or(pin.SealOffline, "0s"))
+	if err != nil {
+		return 0, err
+	}
+	const defaultOffline = 0
+	return d, sealing.CheckSealOffline(d, defaultOffline)
 }

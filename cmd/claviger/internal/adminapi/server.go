@@ -114,7 +114,7 @@ func (srv *server) newHandler(guard loopback.Guard) http.Handler {
 	})
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		err := guard.Check(r, bearerToken(r))
+		err := guard.Check(r, httpserver.BearerToken(r))
 		switch {
 		case err == nil:
 			router.ServeHTTP(w, r)
@@ -142,14 +142,6 @@ func (srv *server) refuseCall(w http.ResponseWriter, p *problem) {
 type refusalCount struct {
 	total atomic.Uint64
 	line  rate.Sometimes
-}
-
-func bearerToken(r *http.Request) string {
-	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	if !strings.EqualFold(scheme, "Bearer") {
-		return ""
-	}
-	return strings.TrimSpace(token)
 }
 
 func (srv *server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) {

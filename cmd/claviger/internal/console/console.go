@@ -160,7 +160,7 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	data := func(read func(*http.Request) (any, error)) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+secret)) != 1 {
+			if subtle.ConstantTimeCompare([]byte(httpserver.BearerToken(r)), []byte(secret)) != 1 {
 				http.Error(w, "open the complete address that 'claviger console' printed", http.StatusForbidden)
 				return
 			}

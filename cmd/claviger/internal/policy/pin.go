@@ -2,6 +2,7 @@ package policy
 
 import (
 	"context"
+	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
@@ -20,10 +21,13 @@ func PinOf(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Policy) 
 	return pin, nil
 }
 
-func printPin(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Policy) error {
+func printPin(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Policy, sealOffline time.Duration) error {
 	pin, err := PinOf(ctx, s, v, p)
 	if err != nil {
 		return err
+	}
+	if sealOffline > 0 {
+		pin.SealOffline = sealOffline.String()
 	}
 	return minimums.PrintFile(s, pin)
 }

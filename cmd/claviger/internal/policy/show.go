@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -50,6 +51,7 @@ func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 func policyShowCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var history, document, constraint, pin bool
+	var sealOffline time.Duration
 	cmd := &cobra.Command{
 		Use: "show POLICY", Short: "Show a policy's allowed builds, pending statements and history",
 		Long: `Shows a policy by name or id. --history lists who changed what and when, and verifies that each change was signed by enough
@@ -58,13 +60,20 @@ approvers. --document prints the current policy as YAML, which you can edit and 
   claviger policy show acme/orders --cluster cluster.json --document >orders.yaml`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if sealOffline != 0 && !pin {
+				return cli.Usagef("--seal-offline needs --pin")
+			}
+			const defaultOffline = 0
+			if err := sealing.CheckSealOffline(sealOffline, defaultOffline); err != nil {
+				return cli.Usagef("--seal-offline: %w", err)
+			}
 			return cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 				p, events, err := admin.Inspect(ctx, v, args[0])
 				if err != nil {
 					return connect.Unreached(err)
 				}
 				if pin {
-					return printPin(ctx, s, v, &p)
+					return printPin(ctx, s, v, &p, sealOffline)
 				}
 				if constraint && !s.JSON {
 					_, err := fmt.Fprintf(s.Out, "POLICY:%s\n", p.ID)
@@ -97,6 +106,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 	cmd.Flags().BoolVar(&history, "history", false, "also list what was changed, when and by whom")
 	cmd.Flags().BoolVar(&constraint, "constraint", false, "print only the policy's constraint")
 	cmd.Flags().BoolVar(&pin, "pin", false, "print only claviger.json, which pins the cluster and the policy for claviger.Open in Go")
+	cmd.Flags().DurationVar(&sealOffline, "seal-offline", 0, "with --pin: let the program seal for this long in an outage, in which a host can hide a rotation")
 	cmd.Flags().BoolVar(&document, "document", false, "print only the current policy, as YAML")
 	return cmd
 }

@@ -25,10 +25,10 @@ func Variables(address, token string, getenv func(string) string) map[string]str
 	}
 
 	// Python and curl send even requests for loopback to a configured proxy, which would then see the token and all plaintext.
-	proxy := cmp.Or(getenv("http_proxy"), getenv("HTTP_PROXY"), getenv("all_proxy"), getenv("ALL_PROXY"))
+	// A start script may configure one later.
 	exempt := cmp.Or(getenv("no_proxy"), getenv("NO_PROXY"))
 	agent, err := url.Parse(address)
-	if proxy == "" || exempt == "*" || err != nil || agent.Hostname() == "" {
+	if exempt == "*" || err != nil || agent.Hostname() == "" {
 		return variables
 	}
 	if exempt != "" {

@@ -8,7 +8,7 @@ func TestAgentIsExemptFromProxies(t *testing.T) {
 		env  map[string]string
 		want string
 	}{
-		{map[string]string{"no_proxy": "a"}, ""},
+		{map[string]string{"no_proxy": "a"}, "a,127.0.0.1"},
 		{map[string]string{"http_proxy": "p"}, "127.0.0.1"},
 		{map[string]string{"ALL_PROXY": "p", "NO_PROXY": "a,b"}, "a,b,127.0.0.1"},
 		{map[string]string{"http_proxy": "p", "no_proxy": "*"}, ""},

@@ -15,6 +15,7 @@ import (
 
 // Running is an agent that is ready.
 type Running struct {
+	Agent *agent.Agent
 	// Stop ends the agent, and returns the error of Run. The test's end calls it too.
 	Stop func() error
 
@@ -51,6 +52,7 @@ func Start(t testing.TB, cfg agent.Config, door agent.Door, args ...string) (*Ru
 	if err != nil {
 		return nil, err
 	}
+	r.Agent = a
 	ctx, cancel := context.WithCancel(t.Context())
 	ready, ended := make(chan struct{}), make(chan error, 1)
 	go func() { ended <- a.Run(ctx, []agent.Door{door}, func() error { close(ready); return nil }) }()

@@ -180,7 +180,16 @@ func (c *Cluster) Recover() {
 }
 
 // Lose runs a function in a new epoch, and then recovers the cluster from the previous epoch, so the function's changes are lost.
+// The policies are then open, but unconfirmed.
 func (c *Cluster) Lose(lost func()) {
+	c.LoseAndClose(lost)
+	if err := c.nodes.Operate(context.Background(), &api.CloseAfterLoss{}); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// LoseAndClose is like Lose, but leaves the policies closed.
+func (c *Cluster) LoseAndClose(lost func()) {
 	old := c.t.TempDir()
 	if err := errors.Join(c.nodes.Close(), os.CopyFS(old, os.DirFS(c.disks))); err != nil {
 		c.t.Fatal(err)
@@ -199,7 +208,4 @@ func (c *Cluster) Lose(lost func()) {
 		}
 	}
 	c.nodes = Must(simcluster.RestartWithLoss(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
-	if err := c.nodes.Operate(context.Background(), &api.CloseAfterLoss{}); err != nil { // the policy is open, but unconfirmed
-		c.t.Fatal(err)
-	}
 }

@@ -3,6 +3,7 @@ package sealapi
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"time"
@@ -12,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// Bodies are buffered and not streamed, because Python and Java send a whole request before they read its response.
+// Bodies are buffered, because Python and Java send a whole request before they read its response. Larger data takes several requests.
 const (
 	// MaxPlaintext is the most that one request can seal.
 	MaxPlaintext = 16 << 20
@@ -39,42 +40,55 @@ type requestBody struct {
 
 func (b *requestBody) isLarge() bool { return b.reserved > 0 }
 
-// read waits for memory if the body is large. It reserves all of it at once, because requests that each have a part could block each other.
-func (b *requestBody) read(limit int64) ([]byte, error) {
-	if b.r.ContentLength == 0 {
-		return nil, nil
+// readStart reads as much of the body as needs no shared memory, and reports whether more follows.
+func (b *requestBody) readStart(limit int64) (start []byte, hasRest bool, err error) {
+	length := b.r.ContentLength // negative if it is unknown
+	if length == 0 {
+		return nil, false, nil
 	}
+	if length > limit {
+		return nil, false, explainBodyError(fmt.Errorf("%w: it has %d bytes, and the limit is %d", httpserver.ErrTooLarge, length, limit), limit)
+	}
+	source := http.MaxBytesReader(b.w, pace.Body(b.w, b.r), limit)
+	if limit <= httpserver.Own || (length > 0 && length <= httpserver.Own) {
+		start, err = httpserver.ReadBounded(source, length, limit, nil)
+		return start, false, explainBodyError(err, limit)
+	}
+	start, err = httpserver.ReadBounded(io.LimitReader(source, httpserver.Own), httpserver.Own, httpserver.Own, nil)
+	return start, len(start) == httpserver.Own, explainBodyError(err, limit)
+}
+
+// readRest follows readStart, and waits for memory. It reserves all of it at once, because requests that each have a part could block
+// each other.
+func (b *requestBody) readRest(limit int64) ([]byte, error) {
 	size := limit
 	if b.r.ContentLength > 0 {
 		size = b.r.ContentLength
 	}
-	b.r.Body = pace.Body(b.w, b.r)
-	body, err := httpserver.ReadBody(b.w, b.r, limit, func(int64) bool {
-		if b.isLarge() {
-			return true
-		}
-		ctx, cancel := context.WithTimeout(b.r.Context(), maxMemoryWait)
-		defer cancel()
-		if b.memory.Acquire(ctx, copiesOfBody*size) != nil {
-			return false
-		}
-		b.reserved = copiesOfBody * size
-		b.r.Body = pace.Body(b.w, b.r) // restarts the client's time, because the wait was not its fault
-		return true
-	})
-	switch {
-	case errors.Is(err, httpserver.ErrTooLarge) && limit >= MaxPlaintext:
-		return nil, refusalf(codeTooLarge, "%v. Split larger data, or encrypt it yourself with a key from key/NAME/KEY", err)
-	case errors.Is(err, httpserver.ErrTooLarge):
-		return nil, refusalf(codeTooLarge, "%v", err)
-	case errors.Is(err, httpserver.ErrNoRoom):
-		return nil, refusalf(codeBusy, "%v", err)
-	case errors.Is(err, httpserver.ErrSlow):
-		return nil, refusalf(codeTooSlow, "%v", err)
-	case err != nil:
-		return nil, refusalf(codeBadRequest, "%v", err)
+	ctx, cancel := context.WithTimeout(b.r.Context(), maxMemoryWait)
+	defer cancel()
+	if b.memory.Acquire(ctx, copiesOfBody*size) != nil {
+		return nil, refusalf(codeBusy, "%v", httpserver.ErrNoRoom)
 	}
-	return body, nil
+	b.reserved = copiesOfBody * size
+	// This restarts the client's time, because the waits were not its fault.
+	source := http.MaxBytesReader(b.w, pace.Body(b.w, b.r), limit-httpserver.Own)
+	rest, err := httpserver.ReadBounded(source, size-httpserver.Own, limit, nil)
+	return rest, explainBodyError(err, limit)
+}
+
+func explainBodyError(err error, limit int64) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, httpserver.ErrTooLarge) && limit >= MaxPlaintext:
+		return refusalf(codeTooLarge, "%v. Send larger data in pieces, with seal-stream/NAME or unseal-stream/NAME", err)
+	case errors.Is(err, httpserver.ErrTooLarge):
+		return refusalf(codeTooLarge, "%v", err)
+	case errors.Is(err, httpserver.ErrSlow):
+		return refusalf(codeTooSlow, "%v", err)
+	}
+	return refusalf(codeBadRequest, "%v", err)
 }
 
 func (b *requestBody) release() {

@@ -8,15 +8,22 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/claviger/claviger/internal/httpserver"
 )
 
+type discardingConverter struct{}
+
+func (discardingConverter) convert(bool, ...[]byte) ([]byte, error) { return nil, nil }
+
 // This test is not parallel, because it adds a route.
-func TestWaitForMemoryLeavesTheCallItsTime(t *testing.T) {
-	answerInFiveSeconds := func(_ *Server, ctx context.Context, _ *call) ([]byte, error) {
-		time.Sleep(5 * time.Second)
-		return nil, ctx.Err()
+func TestLargeCallWaitsForTheClusterBeforeItTakesMemory(t *testing.T) {
+	const clusterWait = 20 * time.Second
+	waitForCluster := func(*Server, context.Context, *call) (converter, error) {
+		time.Sleep(clusterWait)
+		return discardingConverter{}, nil
 	}
-	routes["slow"] = &route{maxBody: MaxPlaintext, mediaType: binaryType, serve: answerInFiveSeconds}
+	routes["slow"] = &route{maxBody: MaxPlaintext, mediaType: binaryType, begin: waitForCluster}
 	defer delete(routes, "slow")
 
 	for wait, want := range map[time.Duration]int{
@@ -24,11 +31,13 @@ func TestWaitForMemoryLeavesTheCallItsTime(t *testing.T) {
 		maxMemoryWait + time.Second: http.StatusTooManyRequests,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := New(nil, func(*http.Request) bool { return true })
-			if !s.memory.TryAcquire(Memory) {
-				t.Fatal("a new server has no memory")
-			}
-			release := time.AfterFunc(wait, func() { s.memory.Release(Memory) })
+			s := New(nil, func(*http.Request) bool { return true }, context.WithCancel)
+			time.AfterFunc(clusterWait-time.Second, func() {
+				if !s.memory.TryAcquire(Memory) {
+					t.Error("the call holds memory while it waits for the cluster")
+				}
+			})
+			release := time.AfterFunc(clusterWait+wait, func() { s.memory.Release(Memory) })
 			defer release.Stop()
 
 			response := httptest.NewRecorder()
@@ -37,5 +46,13 @@ func TestWaitForMemoryLeavesTheCallItsTime(t *testing.T) {
 				t.Errorf("with memory after %v, got %d, want %d: %s", wait, response.Code, want, response.Body)
 			}
 		})
+	}
+}
+
+func TestEveryRouteForLargeBodiesSaysHowItWaits(t *testing.T) {
+	for name, r := range routes {
+		if r.maxBody > httpserver.Own && r.begin == nil && !r.ignoresRest && !r.needsNoAnswer {
+			t.Errorf("%s would hold shared memory while it waits for the cluster", name)
+		}
 	}
 }

@@ -27,6 +27,8 @@ var (
 	codeMethod         = code{http.StatusMethodNotAllowed, "method"}
 	codeTooSlow        = code{http.StatusRequestTimeout, "too_slow"}
 	codeKeyVersion     = code{http.StatusConflict, "key_version"}
+	codeStale          = code{http.StatusConflict, "stale"}
+	codeStream         = code{http.StatusConflict, "stream"}
 	codeTooLarge       = code{http.StatusRequestEntityTooLarge, "too_large"}
 	codeFormat         = code{http.StatusUnprocessableEntity, "format"}
 	codeForeign        = code{http.StatusUnprocessableEntity, "foreign"}
@@ -44,6 +46,7 @@ var codesOfErrors = []struct {
 	code code
 }{
 	{sealing.ErrConfig, codeBadRequest},
+	{sealing.ErrStale, codeStale},
 	{sealing.ErrDenied, codeDenied},
 	{sealing.ErrUnconfirmed, codeUnconfirmed},
 	{sealing.ErrKeyVersion, codeKeyVersion},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/base64"
+	"encoding/hex"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -18,6 +19,7 @@ import (
 const (
 	binaryType = "application/octet-stream"
 	jsonType   = "application/json"
+	textType   = "text/plain"
 
 	// maxTokenCalls is how many requests for a token may be waiting for the quote device.
 	maxTokenCalls = 32
@@ -25,35 +27,58 @@ const (
 
 // route describes what a request must contain, and how it is answered.
 type route struct {
-	hasName           bool // the path continues with /NAME
-	hasKey            bool // and then with /KEY?version=N
+	hasName           bool   // the path continues with /NAME
+	item              string // what follows that in the path, if anything: KEY, STATE or ID
+	parameter         string // the only one in the query, if any
 	hasAdditionalData bool
 	hasChallenge      bool // and an audience
 	allowsGet         bool
 	maxBody           int64
 	mediaType         string // of the result
-	serve             func(*Server, context.Context, *call) ([]byte, error)
+
+	serve func(*Server, context.Context, *call) ([]byte, error)
+	// A body that exceeds httpserver.Own needs shared memory, which no call may hold while it waits for the cluster. So one of
+	// these applies to a route that takes such a body.
+	begin         beginFunc // obtains the key with only the start of the body, and replaces serve
+	ignoresRest   bool      // serve needs only the start
+	needsNoAnswer bool      // serve does not ask the cluster
 }
 
+type beginFunc func(*Server, context.Context, *call) (converter, error)
+
 var routes = map[string]*route{
-	"seal":     {hasName: true, hasAdditionalData: true, maxBody: MaxPlaintext, mediaType: binaryType, serve: (*Server).seal},
-	"unseal":   {hasName: true, hasAdditionalData: true, maxBody: MaxBlob, mediaType: binaryType, serve: (*Server).unseal},
-	"outdated": {hasName: true, maxBody: MaxBlob, mediaType: jsonType, serve: (*Server).outdated},
-	"key":      {hasName: true, hasKey: true, mediaType: binaryType, serve: (*Server).key},
+	"seal": {hasName: true, hasAdditionalData: true, maxBody: MaxPlaintext, mediaType: binaryType,
+		serve: (*Server).seal, begin: (*Server).beginSealing},
+	"unseal": {hasName: true, hasAdditionalData: true, maxBody: MaxBlob, mediaType: binaryType,
+		serve: (*Server).unseal, begin: (*Server).beginOpening},
+	"outdated": {hasName: true, maxBody: MaxBlob, mediaType: jsonType, serve: (*Server).outdated, ignoresRest: true},
+	"key":      {hasName: true, item: "KEY", parameter: "version", mediaType: binaryType, serve: (*Server).key},
 	"ready":    {hasName: true, allowsGet: true, mediaType: jsonType, serve: (*Server).ready},
 	"token":    {hasChallenge: true, maxBody: httpserver.Own, mediaType: "application/jwt", serve: (*Server).token},
+
+	"read-state":    {hasName: true, item: "STATE", maxBody: sealing.MaxStateBlob, mediaType: binaryType, serve: (*Server).readState},
+	"prepare-state": {hasName: true, item: "STATE", parameter: "after", maxBody: sealing.MaxState, mediaType: binaryType, serve: (*Server).prepareState},
+	"commit-state":  {hasName: true, item: "STATE", maxBody: sealing.MaxStateBlob, mediaType: binaryType, serve: (*Server).commitState},
+
+	"seal-stream":   {hasName: true, hasAdditionalData: true, maxBody: httpserver.Own, mediaType: textType, serve: (*Server).sealStream},
+	"unseal-stream": {hasName: true, hasAdditionalData: true, maxBody: httpserver.Own, mediaType: textType, serve: (*Server).unsealStream},
+	"stream": {hasName: true, item: "ID", parameter: "offset", maxBody: MaxPlaintext, mediaType: binaryType,
+		serve: (*Server).continueStream, needsNoAnswer: true},
+	"stream-end": {hasName: true, item: "ID", parameter: "offset", mediaType: binaryType, serve: (*Server).endStream},
 }
 
 // call has the arguments of one request.
 type call struct {
 	name           string
 	keys           *sealing.Keys
-	key            string
-	version        uint64
+	item           string
+	number         uint64         // the parameter version or offset
+	after          sealing.Digest // the parameter after
 	additionalData []byte
 	audience       string
 	challenge      string
-	body           []byte
+	body           []byte // at most its first httpserver.Own bytes
+	rest           []byte // only for a route that needs no answer
 }
 
 // parse reads all arguments except the body. The text rest is the path after the route's first word.
@@ -63,8 +88,8 @@ func (rt *route) parse(r *http.Request, rest string) (_ *call, err error) {
 		return nil, refusalf(codeMethod, "use POST, also for a request without a body")
 	}
 	c := &call{name: rest}
-	if rt.hasKey {
-		c.name, c.key, _ = strings.Cut(rest, "/")
+	if rt.item != "" {
+		c.name, c.item, _ = strings.Cut(rest, "/")
 	}
 	if rt.hasName {
 		err = sealing.CheckName(c.name)
@@ -74,8 +99,7 @@ func (rt *route) parse(r *http.Request, rest string) (_ *call, err error) {
 	if err != nil {
 		return nil, err
 	}
-	c.version, err = rt.parseVersion(r.URL.RawQuery)
-	if err != nil {
+	if err := rt.parseQuery(r.URL.RawQuery, c); err != nil {
 		return nil, err
 	}
 	if rt.hasChallenge {
@@ -98,20 +122,41 @@ func parseChallenge(header http.Header) (audience, challenge string, err error) 
 	return audiences[0], challenges[0], nil
 }
 
-// parseVersion refuses any other parameter, because the caller may believe that it has an effect.
-func (rt *route) parseVersion(rawQuery string) (uint64, error) {
-	if !rt.hasKey {
+// parameterHelp says what to write for each parameter.
+var parameterHelp = map[string]string{
+	"version": "?version=N, with no other parameter; the first version is 1",
+	"offset":  "?offset=N, with no other parameter; N is the number of bytes that you have sent before",
+	"after":   "?after=HASH, with no other parameter; HASH is the SHA-256 of the blob that you have read, in hexadecimal",
+}
+
+// parseQuery refuses any other parameter than the route's, because the caller may believe that it has an effect.
+func (rt *route) parseQuery(rawQuery string, c *call) error {
+	if rt.parameter == "" {
 		if rawQuery != "" {
-			return 0, refusalf(codeBadRequest, "this route takes no query; additional data belongs in the header Additional-Data")
+			return refusalf(codeBadRequest, "this route takes no query; additional data belongs in the header Additional-Data")
 		}
-		return 0, nil
+		return nil
 	}
 	query, queryErr := url.ParseQuery(rawQuery)
-	version, versionErr := strconv.ParseUint(query.Get("version"), 10, 64)
-	if queryErr != nil || versionErr != nil || len(query) != 1 || len(query["version"]) != 1 {
-		return 0, refusalf(codeBadRequest, "write key/NAME/KEY?version=N, with no other parameter; the first version is 1")
+	value := query.Get(rt.parameter)
+	var valueErr error
+	if rt.parameter == "after" {
+		c.after, valueErr = parseDigest(value)
+	} else {
+		c.number, valueErr = strconv.ParseUint(value, 10, 64)
 	}
-	return version, nil
+	if queryErr != nil || valueErr != nil || len(query) != 1 || len(query[rt.parameter]) != 1 {
+		return refusalf(codeBadRequest, "end the path with NAME/%s%s", rt.item, parameterHelp[rt.parameter])
+	}
+	return nil
+}
+
+func parseDigest(text string) (digest sealing.Digest, err error) {
+	if len(text) != hex.EncodedLen(len(digest)) {
+		return digest, hex.ErrLength
+	}
+	_, err = hex.Decode(digest[:], []byte(text))
+	return digest, err
 }
 
 // parseAdditionalData demands the header even for empty data, because a misspelt header would otherwise bind the blob to nothing.
@@ -122,7 +167,7 @@ func (rt *route) parseAdditionalData(values []string) ([]byte, error) {
 	case isEmpty, len(values) == 0 && !rt.hasAdditionalData:
 		return nil, nil
 	case !rt.hasAdditionalData:
-		return nil, refusalf(codeAdditionalData, "only seal and unseal take additional data")
+		return nil, refusalf(codeAdditionalData, "only seal, unseal and the start of their streams take additional data")
 	case len(values) != 1:
 		return nil, refusalf(codeAdditionalData,
 			"send the header Additional-Data once, with the base64 of what the blob is for, such as a row's id, or with - for nothing")
@@ -158,12 +203,28 @@ func (s *Server) outdated(ctx context.Context, c *call) ([]byte, error) {
 }
 
 func (s *Server) key(ctx context.Context, c *call) ([]byte, error) {
-	key, err := c.keys.Key(ctx, c.key, c.version)
+	key, err := c.keys.Key(ctx, c.item, c.number)
 	if err != nil {
 		return nil, err
 	}
-	traceVersion(ctx, c.version)
+	traceVersion(ctx, c.number)
 	return key, nil
+}
+
+func (s *Server) readState(ctx context.Context, c *call) ([]byte, error) {
+	return c.keys.OpenState(ctx, c.item, c.body)
+}
+
+func (s *Server) prepareState(ctx context.Context, c *call) ([]byte, error) {
+	return c.keys.PrepareState(ctx, c.item, c.after, c.body)
+}
+
+// commitState differs from readState only in its name, which shows that a prepared blob needs this step.
+func (s *Server) commitState(ctx context.Context, c *call) ([]byte, error) {
+	if len(c.body) == 0 {
+		return nil, refusalf(codeBadRequest, "send the blob that prepare-state has returned")
+	}
+	return s.readState(ctx, c)
 }
 
 func (s *Server) ready(ctx context.Context, c *call) ([]byte, error) {

@@ -7,6 +7,7 @@ import (
 	"crypto/sha512"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -127,6 +128,10 @@ func TestEveryOperationMatchesOpenAPI(t *testing.T) {
 	f.want("false", "POST outdated/orders", blob)
 	f.want("", "POST unseal/orders", f.call("POST seal/orders", "", "Additional-Data", "-"), "Additional-Data", "")
 	f.call("POST token", "", forToken...)
+	f.convert("unseal", f.convert("seal", strings.Repeat(plaintext, 1000), 5000), 5000)
+	f.want("", "POST read-state/orders/count", "")
+	f.want("1", "POST commit-state/orders/count", f.prepareState("", "1"))
+	f.want("true", "GET ready/orders", "", "Authorization", "bearer "+f.token)
 
 	key := f.call("POST key/orders/db?version=1", "")
 	f.want(key, "POST key/orders/db?version=1", "")
@@ -306,6 +311,37 @@ func TestOutage(t *testing.T) {
 	}
 	f.await("503 unavailable", "GET ready/orders", "")
 	strict.await("503 unavailable", "POST unseal/orders", strictBlob, row7...)
+	f.want(plaintext, "POST unseal/orders", blob, row7...)
+
+	// The first of these waits until the outage is known. The others would take minutes if they waited too.
+	f.want("503 unavailable", "POST seal/orders", plaintext, row7...)
+	f.want("503 unavailable", "POST key/orders/db?version=1", "")
+	f.want("503 unavailable", "POST read-state/orders/count", "")
+	f.want("503 unavailable", "POST token", "", forToken...)
+	ctx, cancel := f.running.Agent.LimitWait(t.Context())
+	defer cancel()
+	if !errors.Is(context.Cause(ctx), agent.ErrAway) {
+		t.Errorf("a call may still wait in a known outage: its context has the cause %v", context.Cause(ctx))
+	}
+}
+
+// A closed policy waits for people, so calls fail at once, as in an outage.
+func TestClosedPolicyFailsCallsAtOnce(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	cluster := agenttest.NewCluster(t)
+	f := startAgent(t, cluster.Guest("shop", "1h"))
+	blob := f.call("POST seal/orders", plaintext, row7...)
+	cluster.LoseAndClose(func() {})
+
+	f.await("503 unconfirmed", "POST read-state/orders/count", "")
+	f.want("503 unconfirmed", "POST seal/orders", plaintext, row7...) // by its end, the agent has known of it for long enough
+	ctx, cancel := f.running.Agent.LimitWait(t.Context())
+	defer cancel()
+	if !errors.Is(context.Cause(ctx), agent.ErrUnconfirmed) {
+		t.Errorf("a call may still wait for a closed policy: its context has the cause %v", context.Cause(ctx))
+	}
+	f.want("503 unconfirmed", "POST read-state/orders/count", "")
 	f.want(plaintext, "POST unseal/orders", blob, row7...)
 }
 

@@ -4,13 +4,14 @@ package sealapi
 
 import (
 	"context"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/sealing"
 )
@@ -20,19 +21,25 @@ const Prefix = "/v1/claviger/"
 
 // Server answers the requests below Prefix. It is safe for concurrent use.
 type Server struct {
-	conn     *sealing.Connection
-	hasToken func(*http.Request) bool
+	conn      *sealing.Connection
+	hasToken  func(*http.Request) bool
+	limitWait WaitLimiter
 
+	streams    streams
 	names      *names
 	memory     *semaphore.Weighted // bytes of large requests
 	tokenCalls *semaphore.Weighted
 }
 
+// WaitLimiter returns the context for a call's requests to the cluster.
+type WaitLimiter func(context.Context) (context.Context, context.CancelFunc)
+
 // New returns a Server that answers the requests for which hasToken is true. The caller closes it.
-func New(conn *sealing.Connection, hasToken func(*http.Request) bool) *Server {
+func New(conn *sealing.Connection, hasToken func(*http.Request) bool, limitWait WaitLimiter) *Server {
 	return &Server{
 		conn:       conn,
 		hasToken:   hasToken,
+		limitWait:  limitWait,
 		names:      newNames(conn),
 		memory:     semaphore.NewWeighted(Memory),
 		tokenCalls: semaphore.NewWeighted(maxTokenCalls),
@@ -74,19 +81,17 @@ func (s *Server) serve(r *http.Request, body *requestBody) (*route, []byte, erro
 	verb, rest, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, Prefix), "/")
 	route, found := routes[verb]
 	if !found {
-		return nil, nil, refusalf(codeNotFound, "the routes are seal/NAME, unseal/NAME, outdated/NAME, key/NAME/KEY, ready/NAME and token")
+		return nil, nil, refusalf(codeNotFound, "a route begins with one of %s", strings.Join(slices.Sorted(maps.Keys(routes)), ", "))
 	}
 	c, err := route.parse(r, rest)
 	if err != nil {
 		return nil, nil, err
 	}
-	c.body, err = body.read(route.maxBody)
+	var hasRest bool
+	c.body, hasRest, err = body.readStart(route.maxBody)
 	if err != nil {
 		return nil, nil, err
 	}
-	// The time for the cluster begins only now. Otherwise a long wait for memory would be reported as an outage.
-	ctx, cancel := context.WithTimeout(r.Context(), agent.MaxOutageWait)
-	defer cancel()
 	succeeded := false
 	if route.hasName {
 		keys, done, err := s.names.use(c.name)
@@ -96,7 +101,39 @@ func (s *Server) serve(r *http.Request, body *requestBody) (*route, []byte, erro
 		defer func() { done(succeeded) }()
 		c.keys = keys
 	}
-	result, err := route.serve(s, ctx, c)
+	ctx, cancel := s.limitWait(r.Context())
+	defer cancel()
+	var result []byte
+	if hasRest {
+		result, err = s.serveLarge(ctx, route, c, body)
+	} else {
+		result, err = route.serve(s, ctx, c)
+	}
 	succeeded = err == nil
 	return route, result, err
+}
+
+// serveLarge answers a call of which only the start of the body has been read.
+func (s *Server) serveLarge(ctx context.Context, route *route, c *call, body *requestBody) (_ []byte, err error) {
+	switch {
+	case route.ignoresRest:
+		body.discardRest()
+		return route.serve(s, ctx, c)
+	case route.needsNoAnswer:
+		c.rest, err = body.readRest(route.maxBody)
+		if err != nil {
+			return nil, err
+		}
+		return route.serve(s, ctx, c)
+	}
+	conv, err := route.begin(s, ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	rest, err := body.readRest(route.maxBody)
+	if err != nil {
+		return nil, err
+	}
+	const last = true
+	return conv.convert(last, rest)
 }

@@ -107,7 +107,7 @@ func (d *Door) serve(ctx context.Context, a *agent.Agent, l *listener) error {
 	var sealAPI http.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { sealapi.RefuseAsOff(w) })
 	config := httpserver.Server{Log: a.Log, Quiet: true}
 	if l.seals {
-		routes := sealapi.New(a.Sealing, s.hasValidToken)
+		routes := sealapi.New(a.Sealing, s.hasValidToken, a.LimitWait)
 		defer routes.Close()
 		sealAPI = routes
 		const smallRequests = 64 << 20

@@ -1,6 +1,7 @@
 package vault
 
 import (
+	"cmp"
 	"crypto/subtle"
 	"encoding/json"
 	"errors"
@@ -143,7 +144,7 @@ func (s *server) route(w http.ResponseWriter, r *http.Request) (reply, error) {
 func (s *server) hasValidToken(r *http.Request) bool {
 	token := r.Header.Get("X-Vault-Token")
 	if token == "" {
-		token, _ = strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+		token = cmp.Or(httpserver.BearerToken(r), r.Header.Get("Authorization")) // the scheme is optional
 	}
 	return subtle.ConstantTimeCompare([]byte(token), s.token) == 1
 }

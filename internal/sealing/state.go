@@ -1,0 +1,207 @@
+package sealing
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// A state is a blob whose digest is in a rollback register. A writer prepares the next blob, stores it, and commits it. Opening
+// accepts the blob that the register names. It also accepts its direct successor, and commits that. So a crash at any step needs
+// no code of its own, and of two clones only one can continue.
+
+const (
+	// positionLease is how long an answer about a register saves asking again. The swap still decides, so the lease only bounds
+	// how long after a restore one version could stand for two blobs.
+	positionLease = time.Second
+	maxPositions  = 1024
+)
+
+var emptyDigest = sha256.Sum256(nil)
+
+// position is what a register held at one moment.
+type position struct {
+	version uint64
+	digest  Digest
+	receipt []byte
+	askedAt time.Time
+}
+
+// positions remembers the last position of each state. The zero value is ready for concurrent use.
+type positions struct {
+	mu     sync.Mutex
+	byName map[string]position
+}
+
+// recentAt returns a state's position if it has that digest, and its lease has not ended.
+func (p *positions) recentAt(name string, digest Digest) (_ position, found bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	known := p.byName[name]
+	return known, known.digest == digest && time.Since(known.askedAt) < positionLease
+}
+
+func (p *positions) remember(name string, at position) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.byName == nil || len(p.byName) >= maxPositions {
+		p.byName = map[string]position{}
+	}
+	p.byName[name] = at
+}
+
+// stateCall is one call about a state.
+type stateCall struct {
+	*Keys
+	name     string
+	register *client.Register
+}
+
+func (k *Keys) beginStateCall(name string) (*stateCall, error) {
+	if k.closed.Load() {
+		return nil, ErrClosed
+	}
+	if !isStateName(name) {
+		return nil, fmt.Errorf("%w: the state's name %.80q: use 1 to %d visible ASCII characters", ErrConfig, name, maxKeyName)
+	}
+	r, err := k.conn.Cluster.Register(k.conn.Policy, k.name+"/state/"+name)
+	if err != nil {
+		return nil, withKind(ErrConfig, err)
+	}
+	return &stateCall{Keys: k, name: name, register: r}, nil
+}
+
+// PrepareState returns the blob that follows the one with the digest after. It changes nothing in the cluster.
+func (k *Keys) PrepareState(ctx context.Context, name string, after Digest, data []byte) ([]byte, error) {
+	c, err := k.beginStateCall(name)
+	if err != nil {
+		return nil, err
+	}
+	if len(data) > MaxState {
+		return nil, fmt.Errorf("%w: a state holds at most %d bytes; seal larger data separately, and keep its hash in the state", ErrConfig, MaxState)
+	}
+	current, isRecent := k.positions.recentAt(name, after)
+	if !isRecent {
+		current, err = c.readPosition(ctx, nil)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if current.digest != after {
+		return nil, fmt.Errorf("%w: %s is at version %d, whose blob has another digest; read the state again", ErrStale, name, current.version)
+	}
+	header := (&stateHeader{version: current.version + 1, previous: after, name: name, receipt: current.receipt}).marshal()
+	sealed, err := k.ring.Sealer().Seal(ctx, data, header)
+	if err != nil {
+		return nil, k.conn.explainError(ctx, err)
+	}
+	return append(header, sealed...), nil
+}
+
+// OpenState returns the data of a state's newest blob. If the blob directly follows the newest, it becomes the newest first.
+func (k *Keys) OpenState(ctx context.Context, name string, blob []byte) ([]byte, error) {
+	c, err := k.beginStateCall(name)
+	if err != nil {
+		return nil, err
+	}
+	own := sha256.Sum256(blob)
+	if len(blob) == 0 {
+		current, err := c.readPosition(ctx, nil)
+		if err == nil && current.digest != own {
+			err = c.staleError("is missing", own, current)
+		}
+		return nil, err
+	}
+	h, size, err := parseStateHeader(blob)
+	if err != nil {
+		return nil, err
+	}
+	if h.name != name {
+		return nil, fmt.Errorf("%w: it belongs to the state %q, and not to %q", seal.ErrForeign, h.name, name)
+	}
+
+	// 1. Ask the register before the key. After a restore, that shows the receipt to the cluster.
+	current, isRecent := k.positions.recentAt(name, h.previous)
+	if !isRecent {
+		current, err = c.readPosition(ctx, h.receipt)
+		if err != nil {
+			return nil, err
+		}
+	}
+	// 2. Only an authentic blob may be committed, or be offered to the approvers.
+	data, err := k.ring.Sealer().Unseal(ctx, blob[size:], blob[:size])
+	if err != nil {
+		return nil, k.conn.explainError(ctx, err)
+	}
+	// 3. A remembered position has the digest of the predecessor, so only a fresh answer can accept the blob.
+	if current.digest == h.previous && current.version+1 == h.version {
+		current, err = c.swapTo(ctx, h, own)
+	}
+	if err == nil && current.digest != own {
+		err = c.staleError(fmt.Sprint("has version ", h.version), own, current)
+	}
+	if err != nil {
+		clear(data)
+		return nil, err
+	}
+	return data, nil
+}
+
+// readPosition asks the cluster. If a restore has put the register in doubt, it shows the receipt, which may be nil.
+func (c *stateCall) readPosition(ctx context.Context, receipt []byte) (position, error) {
+	askedAt := time.Now()
+	version, digest, err := c.register.Read(ctx)
+	if errors.Is(err, register.ErrUnconfirmed) && c.register.Prove(ctx, receipt) == nil {
+		version, digest, err = c.register.Read(ctx)
+	}
+	if err != nil {
+		return position{}, c.explainRegisterError(ctx, err)
+	}
+	if version == 0 {
+		digest = emptyDigest
+	}
+	return c.notePosition(version, digest, askedAt), nil
+}
+
+// swapTo tries to commit a blob, and returns the register's position afterwards.
+func (c *stateCall) swapTo(ctx context.Context, h stateHeader, own Digest) (position, error) {
+	askedAt := time.Now()
+	err := c.register.Swap(ctx, h.version, own)
+	switch {
+	case err == nil:
+		return c.notePosition(h.version, own, askedAt), nil
+	case matchesAny(err, register.ErrConflict, client.ErrOutcome, register.ErrUnconfirmed):
+		// A reader may have committed this very blob, or an earlier attempt whose reply was lost.
+		return c.readPosition(ctx, h.receipt)
+	}
+	return position{}, c.explainRegisterError(ctx, err)
+}
+
+func (c *stateCall) notePosition(version uint64, digest Digest, askedAt time.Time) position {
+	at := position{version: version, digest: digest, receipt: c.register.Receipt(), askedAt: askedAt}
+	c.positions.remember(c.name, at)
+	return at
+}
+
+func (c *stateCall) staleError(blobIs string, own Digest, current position) error {
+	return fmt.Errorf("%w: the blob %s, and the newest blob of %s is another, with version %d. "+
+		"Unless another writer has just replaced it, restore the newest copy. If that is lost, the %s",
+		ErrStale, blobIs, c.name, current.version, c.register.HowToAccept(own))
+}
+
+func (c *stateCall) explainRegisterError(ctx context.Context, err error) error {
+	switch {
+	case errors.Is(err, register.ErrUnconfirmed):
+		return withKind(ErrUnconfirmed, err)
+	case matchesAny(err, client.ErrRegisterRoom, register.ErrRemoved):
+		return fmt.Errorf("%w: the state %s: %w", ErrConfig, c.name, err)
+	}
+	return c.conn.explainError(ctx, c.ring.CheckRefusal(ctx, err))
+}
