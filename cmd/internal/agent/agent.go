@@ -75,8 +75,9 @@ type Agent struct {
 	admission  atomic.Pointer[admission]
 	newestSeen sync.Map // secret name -> the newest secretVersion that was read; it outlives the cache
 
-	outage   atomic.Pointer[outage]        // nil while the cluster answers the polls
-	lastPoll atomic.Pointer[api.HoldReply] // points to a zero reply after a failed poll
+	outage     atomic.Pointer[outage]        // nil while the cluster answers the polls
+	answeredAt atomic.Pointer[time.Time]     // the start of the last poll before any outage
+	lastPoll   atomic.Pointer[api.HoldReply] // points to a zero reply after a failed poll
 }
 
 // outage describes a series of consecutive polls that the cluster has not answered, or has refused because the policy is closed.
@@ -110,6 +111,7 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 	}
 	a := &Agent{Config: cfg}
 	a.lastPoll.Store(&reply)
+	a.answeredAt.Store(&pollStart)
 	a.admission.Store(&admission{until: pollStart.Add(cfg.Offline), cache: newCache()})
 	return a, nil
 }
@@ -120,13 +122,14 @@ func (a *Agent) Status() error {
 	return err
 }
 
-// LimitWait returns a context for a call that may need the cluster. It ends after MaxOutageWait, counted from the start of an outage if
-// there is one. So once an outage is known, such a call fails at once, with the cause.
+// LimitWait returns a context for a call that may need the cluster. It ends MaxOutageWait after the last poll that was answered. So no
+// call waits beyond that time of an outage, and later ones fail at once, with the cause.
 func (a *Agent) LimitWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	left := MaxOutageWait - time.Since(*a.answeredAt.Load())
 	if o := a.outage.Load(); o != nil {
-		return context.WithDeadlineCause(ctx, o.since.Add(MaxOutageWait), o.err)
+		return context.WithTimeoutCause(ctx, left, o.err)
 	}
-	return context.WithTimeout(ctx, MaxOutageWait)
+	return context.WithTimeout(ctx, max(left, callTimeout)) // the last poll is old if the VM was paused
 }
 
 // currentCache returns the cache, or the reason why the agent is not serving.
@@ -262,6 +265,7 @@ func (a *Agent) checkAdmission(ctx context.Context) error {
 	earlier := a.outage.Load()
 	switch {
 	case !errors.Is(err, ErrAway) && refusal.RepairOf(err) != refusal.Reopening:
+		a.answeredAt.Store(&pollStart)
 		a.outage.Store(nil)
 	case earlier == nil:
 		a.outage.Store(&outage{since: pollStart, err: err})
