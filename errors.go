@@ -43,6 +43,9 @@ var (
 	ErrDamaged = seal.ErrDamaged
 
 	// ErrStale means that the blob of a state is not its newest: the host has rolled it back, deleted it, or cloned the program.
-	// An update also returns it if other processes have overtaken it, so that its outcome is unknown.
 	ErrStale = sealing.ErrStale
+
+	// ErrOvertaken means that other processes have updated a state twice between the storing of an update and its commit. The update has
+	// probably taken effect, so read the state before you repeat it.
+	ErrOvertaken = sealing.ErrOvertaken
 )

@@ -11,8 +11,8 @@ import (
 type Store interface {
 	// Load returns the blob. It returns an empty one, and no error, if there is none yet.
 	Load(ctx context.Context) ([]byte, error)
-	// Replace stores next if the blob is still old, as UPDATE … WHERE blob = old does. The blob must be durable before it returns
-	// true, because the state accepts no older blob afterwards.
+	// Replace stores next if the blob is still old, as UPDATE … WHERE blob = old does. If old is empty, it inserts the first blob.
+	// The blob must be durable before it returns true, because the state accepts no older blob afterwards.
 	Replace(ctx context.Context, old, next []byte) (replaced bool, err error)
 }
 
@@ -27,7 +27,7 @@ func File(name string) Store { return sealing.File(name) }
 // frees one. So use a few, and none for each row. To protect a database, keep its root hash in a state.
 //
 // Each call asks the cluster. After a restore of the cluster that lost entries, read every state before the approvers confirm the
-// policy. That brings the cluster up to date, even if the call returns [ErrUnconfirmed].
+// policy. That brings the cluster up to date, even if the call returns [ErrUnconfirmed], so go on to the next state after that error.
 func (k *Keys) ReadState(ctx context.Context, name string, store Store) ([]byte, error) {
 	return (*sealing.Keys)(k).ReadState(ctx, name, store)
 }

@@ -109,7 +109,7 @@ func TestProcessesShareAFile(t *testing.T) {
 			_, err := processes[i%2].UpdateState(t.Context(), "count", store, addMark)
 			mu.Lock()
 			defer mu.Unlock()
-			if errors.Is(err, claviger.ErrStale) && strings.Contains(err.Error(), "overtaken") {
+			if errors.Is(err, claviger.ErrOvertaken) {
 				unknown++
 			} else if err != nil {
 				t.Error(err)
@@ -131,6 +131,17 @@ func (s *memoryStore) Load(context.Context) ([]byte, error) { return s.blob, nil
 func (s *memoryStore) Replace(_ context.Context, _, next []byte) (bool, error) {
 	s.blob = next
 	return true, nil
+}
+
+// rowlessStore runs only an UPDATE, which finds no row.
+type rowlessStore struct{ memoryStore }
+
+func (*rowlessStore) Replace(context.Context, []byte, []byte) (bool, error) { return false, nil }
+
+func TestUpdateEndsIfTheStoreNeverReplaces(t *testing.T) {
+	t.Parallel()
+	_, err := newFixture(t).openKeys(t, "m").UpdateState(t.Context(), "count", &rowlessStore{}, addMark)
+	checkError(t, "a store without a row", err, claviger.ErrConfig, "must insert")
 }
 
 func TestStatesContinueInAFullPolicy(t *testing.T) {

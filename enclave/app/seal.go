@@ -20,6 +20,9 @@ import (
 //
 // Outages and revocations affect Seal and Unseal as [github.com/claviger/claviger] describes.
 func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
+	if err := blobs.CheckAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	if !a.blobKeys.hasSealed.Load() {
 		a.blobKeys.hasSealed.Store(true)
 	}
@@ -30,6 +33,9 @@ func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byt
 //
 // Blobs of package claviger open if it was given the app's policy and name. Blobs of package seal need the key name NAME/seal.
 func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
+	if err := blobs.CheckAdditionalData(additionalData); err != nil {
+		return nil, err
+	}
 	return awaitEnabled(ctx, a, func() ([]byte, error) {
 		return a.blobKeys.ring.Sealer().Unseal(ctx, sealed, additionalData)
 	})

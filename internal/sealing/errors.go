@@ -24,6 +24,7 @@ var (
 	ErrKeyVersion  = errors.New("claviger: the key version is not available")
 	ErrUnconfirmed = errors.New("claviger: the policy awaits its repair")
 	ErrClosed      = errors.New("claviger: the keys are closed")
+	ErrOvertaken   = errors.New("claviger: other writers have overtaken this update, so it is unknown whether it has taken effect")
 	ErrStale       = errors.New("claviger: this is not the newest state")
 )
 

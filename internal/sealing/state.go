@@ -107,6 +107,17 @@ func (k *Keys) PrepareState(ctx context.Context, name string, after Digest, data
 
 // OpenState returns the data of a state's newest blob. If the blob directly follows the newest, it becomes the newest first.
 func (k *Keys) OpenState(ctx context.Context, name string, blob []byte) ([]byte, error) {
+	const isCommit = false
+	return k.openState(ctx, name, blob, isCommit)
+}
+
+// CommitState is like OpenState, for the writer of a blob. It returns ErrStale only if the blob has never been the newest.
+func (k *Keys) CommitState(ctx context.Context, name string, blob []byte) ([]byte, error) {
+	const isCommit = true
+	return k.openState(ctx, name, blob, isCommit)
+}
+
+func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit bool) ([]byte, error) {
 	c, err := k.beginStateCall(name)
 	if err != nil {
 		return nil, err
@@ -144,7 +155,14 @@ func (k *Keys) OpenState(ctx context.Context, name string, blob []byte) ([]byte,
 	if current.digest == h.previous && current.version+1 == h.version {
 		current, err = c.swapTo(ctx, h, own)
 	}
-	if err == nil && current.digest != own {
+	switch {
+	case err != nil || current.digest == own:
+	case current.version < h.version:
+		err = fmt.Errorf("%w: the blob has version %d, but the cluster knows %s only up to version %d, probably because it was restored. "+
+			"Keep this blob. If it is your newest, the %s", ErrStale, h.version, name, current.version, c.register.HowToAccept(own))
+	case current.version > h.version && isCommit:
+		err = fmt.Errorf("%w: it has version %d, and %s is at version %d", ErrOvertaken, h.version, name, current.version)
+	default:
 		err = c.staleError(fmt.Sprint("has version ", h.version), own, current)
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -14,7 +15,7 @@ import (
 // This file has the format of a state's blob. docs/reference/formats.md specifies it.
 
 const (
-	stateMagic = "CLVSTAT1"
+	stateMagic = blobs.StateMagic
 
 	// MaxState is the most data that a state holds. Its blob then needs none of the memory that the agent's large requests share.
 	MaxState = 60 << 10
@@ -74,10 +75,9 @@ func parseStateHeader(blob []byte) (h stateHeader, size int, err error) {
 
 func isStateName(name string) bool { return api.ValidName(name) && len(name) <= maxKeyName }
 
-// checkAdditionalData keeps a program that lets its users choose the additional data from sealing or opening a state for them.
 func checkAdditionalData(additionalData []byte) error {
-	if isState(additionalData) {
-		return fmt.Errorf("%w: additional data that begins with %s is reserved for states", ErrConfig, stateMagic)
+	if err := blobs.CheckAdditionalData(additionalData); err != nil {
+		return withKind(ErrConfig, err)
 	}
 	return nil
 }

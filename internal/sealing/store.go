@@ -54,17 +54,24 @@ func (k *Keys) UpdateState(ctx context.Context, name string, store Store, change
 		return nil, k.conn.explainError(ctx, err)
 	}
 	defer release()
+	var tried []byte
+	var conflict error // of the last attempt, which only another writer's blob explains
 	for {
 		old, data, err := k.loadState(ctx, name, store)
 		if err != nil {
 			return nil, err
 		}
+		if conflict != nil && bytes.Equal(old, tried) {
+			return nil, conflict
+		}
+		tried = old
 		data, err = change(data)
 		if err != nil {
 			return nil, err
 		}
 		next, err := k.PrepareState(ctx, name, sha256.Sum256(old), data)
 		if errors.Is(err, ErrStale) { // another process has been faster
+			conflict = err
 			continue
 		}
 		if err != nil {
@@ -75,21 +82,19 @@ func (k *Keys) UpdateState(ctx context.Context, name string, store Store, change
 			return nil, fmt.Errorf("storing the state %s: %w", name, err)
 		}
 		if replaced {
-			return k.commitState(ctx, name, store, next, data)
+			return k.commitStored(ctx, name, store, next, data)
 		}
+		conflict = fmt.Errorf("%w: the Store of %s has not replaced its blob, although that is unchanged; it must insert the first one", ErrConfig, name)
 	}
 }
 
-// commitState commits a stored blob, and then returns its data. It never repeats the update, which may have taken effect.
-func (k *Keys) commitState(ctx context.Context, name string, store Store, blob, data []byte) ([]byte, error) {
-	_, err := k.OpenState(ctx, name, blob)
-	if errors.Is(err, ErrStale) { // another process may have committed the blob, and then its own
+// commitStored commits a stored blob, and then returns its data. It never repeats the update, which may have taken effect.
+func (k *Keys) commitStored(ctx context.Context, name string, store Store, blob, data []byte) ([]byte, error) {
+	_, err := k.CommitState(ctx, name, blob)
+	if errors.Is(err, ErrOvertaken) { // another process may have committed the blob, and then its own
 		newest, _, loadErr := k.loadState(ctx, name, store)
 		if h, _, _ := parseStateHeader(newest); loadErr == nil && h.previous == sha256.Sum256(blob) {
 			return data, nil
-		}
-		if loadErr == nil {
-			return nil, fmt.Errorf("%w: other writers have overtaken this update of %s, so it is unknown whether it has taken effect", ErrStale, name)
 		}
 	}
 	if err != nil {

@@ -37,7 +37,7 @@ func serveProgram(ctx context.Context, d *delivery, serve func(ctx context.Conte
 			d.setVariable(name, value)
 		}
 		go func() {
-			exited <- d.runUntilAgentEnds()
+			exited <- d.runUntilParentEnds()
 			stopServing()
 		}()
 	})
@@ -52,16 +52,16 @@ func serveProgram(ctx context.Context, d *delivery, serve func(ctx context.Conte
 	return fmt.Errorf("%s was not started: %w", d.args[0], context.Cause(ctx))
 }
 
-// runUntilAgentEnds makes the kernel kill the program if the agent dies. Otherwise another user could take over the agent's port, and
-// receive the program's plaintext.
-func (d *delivery) runUntilAgentEnds() error {
+// runUntilParentEnds makes the kernel kill the program if this process dies. Otherwise a supervisor could not kill it, and another user
+// could take over an agent's port, and receive the program's plaintext.
+func (d *delivery) runUntilParentEnds() error {
 	runtime.LockOSThread() // the kernel sends the signal when the thread that has started the program ends
 	cmd := d.command()
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	// That setting ends when the program changes its user, and does not cover its children.
 	line, err := newLifeline()
 	if err != nil {
-		return fmt.Errorf("tying the program to the agent: %w", err)
+		return fmt.Errorf("tying the program to this process: %w", err)
 	}
 	defer line.close()
 	return superviseChild(cmd, line.killAtBreak)

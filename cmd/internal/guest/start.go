@@ -149,7 +149,7 @@ func (d *delivery) runAsChild() (err error) {
 	if err := d.writeFiles(dir); err != nil {
 		return err
 	}
-	return superviseChild(d.command(), nil)
+	return d.runUntilParentEnds()
 }
 
 func (d *delivery) command() *exec.Cmd {

@@ -46,13 +46,13 @@ type child struct {
 	pid      int
 	terminal *os.File // the controlling one, or nil
 
-	// sharesGroup is set if the program stays in this process's group, because that has the terminal and other members, such as the
+	// sharesGroup is set if the program stays in this process's group, because that has a terminal and other members, such as the
 	// rest of a pipeline or a script. They would lose the terminal and its Ctrl+C.
 	sharesGroup bool
 }
 
-// superviseChild starts a program, forwards signals to it, and returns its exit code as waitForProgram does. If afterStart is not nil,
-// it gets the id by which kill(2) reaches the program and its process group.
+// superviseChild starts a program, forwards signals to it, and returns its exit code as waitForProgram does. The function afterStart
+// gets the id by which kill(2) reaches the program and its process group.
 func superviseChild(cmd *exec.Cmd, afterStart func(target int)) error {
 	releaseInterrupts := interrupt.Hold()
 	defer releaseInterrupts()
@@ -69,9 +69,7 @@ func superviseChild(cmd *exec.Cmd, afterStart func(target int)) error {
 		return err
 	}
 	defer cmd.Process.Release()
-	if afterStart != nil {
-		afterStart(c.target())
-	}
+	afterStart(c.target())
 
 	ended := make(chan error, 1)
 	go func() { ended <- waitForProgram(c.pid, os.Getpid() == 1, c.stopToo) }()
@@ -87,7 +85,7 @@ func superviseChild(cmd *exec.Cmd, afterStart func(target int)) error {
 
 func (c *child) start(cmd *exec.Cmd, signals chan<- os.Signal) error {
 	isAlone := unix.Getpgrp() == os.Getpid() && !isPipe(os.Stdout) && !isPipe(os.Stderr)
-	c.sharesGroup = c.hasTerminal() && !isAlone
+	c.sharesGroup = c.terminal != nil && !isAlone
 	cmd.SysProcAttr.Setpgid = !c.sharesGroup
 	if c.hasTerminal() && isAlone {
 		cmd.SysProcAttr.Foreground = true

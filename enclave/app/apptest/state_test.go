@@ -54,6 +54,19 @@ func TestStateIsNeverRolledBack(t *testing.T) {
 	}
 }
 
+// An app with the same name has the same key, so its callers must not be able to forge a state through their additional data.
+func TestAppSealsNoState(t *testing.T) {
+	t.Parallel()
+	a := New(t).Machine("m").Start(app.Config{Name: "orders"}).App
+	header := []byte("CLVSTAT1")
+	if _, err := a.Seal(t.Context(), nil, header); err == nil || !strings.Contains(err.Error(), "reserved") {
+		t.Errorf("Seal: got %v, want a refusal of the additional data", err)
+	}
+	if _, err := a.Unseal(t.Context(), nil, header); err == nil || !strings.Contains(err.Error(), "reserved") {
+		t.Errorf("Unseal: got %v, want a refusal of the additional data", err)
+	}
+}
+
 // hostDisk is a Store that the host controls.
 type hostDisk struct {
 	mu     sync.Mutex

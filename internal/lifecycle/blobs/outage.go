@@ -24,13 +24,17 @@ const (
 func (r *Ring) Prefetch(ctx context.Context) {
 	r.prefetches.Store(true)
 	s := r.state.Load()
-	if s.oldestHeld == 0 || s.unconfirmed {
+	oldestHeld := s.oldestHeld
+	if !s.hasReadHold {
+		oldestHeld = r.askAboutHold(ctx).oldestHeld
+	}
+	if oldestHeld == 0 || s.unconfirmed {
 		return
 	}
 	if _, err := r.awaitKeyForSealing(ctx); err != nil {
 		return
 	}
-	oldest := max(s.oldestHeld, s.oldestEnabled())
+	oldest := max(oldestHeld, s.oldestEnabled())
 	for counter := s.live.Counter - 1; counter >= oldest && s.live.Counter-counter < maxPrefetched; counter-- {
 		_, err := runInTurn(ctx, r, r.fetching, func(ctx context.Context) (*entry, error) { return r.fetcher.fetchCounter(ctx, counter) })
 		if err != nil {

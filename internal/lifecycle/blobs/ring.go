@@ -81,12 +81,13 @@ type Ring struct {
 	mu    sync.Mutex // serializes changes of state
 	state atomic.Pointer[state]
 
-	asking      queue // for questions about the policy
-	fetching    queue // for key requests
-	fetcher     fetcher
-	prefetches  atomic.Bool           // Prefetch has been called
-	rechecks    allowance             // of questions that only confirm bad news
-	lastFailure atomic.Pointer[error] // of an attempt at one node, since the last answer
+	asking        queue // for questions about the policy
+	fetching      queue // for key requests
+	fetcher       fetcher
+	prefetches    atomic.Bool           // Prefetch has been called
+	hasPrefetched atomic.Bool           // and no outage has interrupted it
+	rechecks      allowance             // of questions that only confirm bad news
+	lastFailure   atomic.Pointer[error] // of an attempt at one node, since the last answer
 
 	lifetime     context.Context
 	end          context.CancelCauseFunc
@@ -129,17 +130,23 @@ func (r *Ring) Connect(ctx context.Context) error {
 	return nil
 }
 
-// AwaitFirstAnswer does the work of Connect and Prefetch for a Ring that other callers may be using already. It returns at once if the
-// Ring has asked the cluster before. The error only says that ctx has ended; Ready has the answer.
+// AwaitFirstAnswer does the work of Connect and Prefetch for a Ring that other callers may be using already. It returns at once if that
+// is done, or cannot be done now. The error only says that ctx has ended; Ready has the answer.
 func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
 	neverAsked := time.Time{}
-	if r.state.Load().askedAt.After(neverAsked) {
-		return nil
+	if !r.state.Load().askedAt.After(neverAsked) {
+		if _, err := r.askUnlessAskedSince(ctx, justAfter(neverAsked), r.askAboutHold); err != nil {
+			return err
+		}
 	}
-	if _, err := r.askUnlessAskedSince(ctx, justAfter(neverAsked), r.askAboutHold); err != nil {
-		return err
+	isReady := func() bool {
+		now, _ := r.state.Load().condition()
+		return now == ready
 	}
-	r.Prefetch(ctx)
+	if !r.hasPrefetched.Load() && isReady() {
+		r.Prefetch(ctx)
+		r.hasPrefetched.Store(ctx.Err() == nil && isReady())
+	}
 	return nil
 }
 

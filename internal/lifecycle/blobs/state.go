@@ -28,8 +28,9 @@ type state struct {
 type policyView struct {
 	policyState
 	// These are set only if the question was about the hold of the program's blobs. Only key requests may use name.
-	name       *workloadkeys.Name
-	oldestHeld uint64 // the oldest version that the blobs may have; 0 if there are none
+	name        *workloadkeys.Name
+	hasReadHold bool   // a poll does not
+	oldestHeld  uint64 // the oldest version that the blobs may have; 0 if there are none
 }
 
 type policyState struct {

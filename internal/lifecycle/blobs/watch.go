@@ -21,6 +21,7 @@ func (r *Ring) askAboutHold(ctx context.Context) answer {
 		a.epoch = hold.Epoch
 		a.live = hold.Live
 		a.unconfirmed = hold.Unconfirmed
+		a.hasReadHold = true
 		a.oldestHeld = hold.Version.Counter
 	}
 	return a

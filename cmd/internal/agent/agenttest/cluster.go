@@ -123,6 +123,13 @@ func (c *Cluster) LimitKeys(name string, rules ...govern.KeyRule) {
 	c.Sign(name, govern.Statement{Kind: govern.Change, Document: d})
 }
 
+// Revoke removes all builds from the policy of a guest.
+func (c *Cluster) Revoke(name string) {
+	d := document(name, "1h")
+	d.Allow = []govern.Alternative{}
+	c.Sign(name, govern.Statement{Kind: govern.Change, Document: d})
+}
+
 // Sign makes the next statement about a guest's policy.
 func (c *Cluster) Sign(name string, s govern.Statement) {
 	people := c.people()

@@ -28,6 +28,7 @@ var (
 	codeTooSlow        = code{http.StatusRequestTimeout, "too_slow"}
 	codeKeyVersion     = code{http.StatusConflict, "key_version"}
 	codeStale          = code{http.StatusConflict, "stale"}
+	codeOvertaken      = code{http.StatusConflict, "overtaken"}
 	codeStream         = code{http.StatusConflict, "stream"}
 	codeTooLarge       = code{http.StatusRequestEntityTooLarge, "too_large"}
 	codeFormat         = code{http.StatusUnprocessableEntity, "format"}
@@ -47,6 +48,7 @@ var codesOfErrors = []struct {
 }{
 	{sealing.ErrConfig, codeBadRequest},
 	{sealing.ErrStale, codeStale},
+	{sealing.ErrOvertaken, codeOvertaken},
 	{sealing.ErrDenied, codeDenied},
 	{sealing.ErrUnconfirmed, codeUnconfirmed},
 	{sealing.ErrKeyVersion, codeKeyVersion},

@@ -219,12 +219,11 @@ func (s *Server) prepareState(ctx context.Context, c *call) ([]byte, error) {
 	return c.keys.PrepareState(ctx, c.item, c.after, c.body)
 }
 
-// commitState differs from readState only in its name, which shows that a prepared blob needs this step.
 func (s *Server) commitState(ctx context.Context, c *call) ([]byte, error) {
 	if len(c.body) == 0 {
 		return nil, refusalf(codeBadRequest, "send the blob that prepare-state has returned")
 	}
-	return s.readState(ctx, c)
+	return c.keys.CommitState(ctx, c.item, c.body)
 }
 
 func (s *Server) ready(ctx context.Context, c *call) ([]byte, error) {

@@ -282,6 +282,19 @@ func TestRotationAndDisabledVersion(t *testing.T) {
 	f.want(plaintext, "POST unseal/orders", current, row7...)
 }
 
+func TestReadyFetchesOldVersionsAfterOtherCalls(t *testing.T) {
+	t.Parallel()
+	cluster := agenttest.NewCluster(t)
+	first, second := cluster.Guest("shop", "1h"), cluster.Guest("shop", "1h")
+	old := startAgent(t, first).call("POST seal/orders", plaintext, row7...)
+	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+	f := startAgent(t, second)
+	f.want("true", "POST outdated/orders", old)
+	f.want("true", "GET ready/orders", "")
+	cluster.Stop()
+	f.want(plaintext, "POST unseal/orders", old, row7...)
+}
+
 func TestOldNamesMakeRoom(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // convert sends input through a stream in pieces of the given size. It returns the output, or the first error as call does.
@@ -86,6 +87,17 @@ func TestStreamTakesNoPieceTwice(t *testing.T) {
 	f.want("429 busy", "POST seal-stream/orders", "", row7...)
 }
 
+func TestRevocationEndsAStream(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	cluster := agenttest.NewCluster(t)
+	f := startAgent(t, cluster.Guest("shop", "1h"))
+	id := f.call("POST seal-stream/orders", "", row7...)
+	cluster.Revoke("shop")
+	f.await("403 denied", "POST seal/orders", plaintext, row7...)
+	f.want("403 denied", "POST stream/orders/"+id+"?offset=0", plaintext)
+}
+
 func (f *fixture) prepareState(after, data string) string {
 	return f.call(fmt.Sprintf("POST prepare-state/orders/count?after=%x", sha256.Sum256([]byte(after))), data)
 }
@@ -105,6 +117,7 @@ func TestStateNeedsItsCommit(t *testing.T) {
 
 	f.want("2", "POST read-state/orders/count", f.prepareState(first, "2")) // after a crash before the commit
 	f.want("409 stale", "POST read-state/orders/count", first)
+	f.want("409 overtaken", "POST commit-state/orders/count", first)
 	f.want("422 foreign", "POST read-state/orders/other", first)
 	f.want("422 format", "POST unseal/orders", first, row7...)
 	f.want("400 bad_request", "POST prepare-state/orders/count", "3")
