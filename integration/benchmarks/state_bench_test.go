@@ -21,7 +21,7 @@ import (
 // nodes on disks. Each client has its own 1 KiB, and remembers what it wrote last. Vault stores the value, whereas a program must store its
 // blob, so the state is measured with and without a durable file.
 //
-//	go test ./integration/benchmarks -run - -bench StateBesideVault -benchtime 5x
+//	go test ./integration/benchmarks -run - -bench StateBesideVault -benchtime 3x
 func BenchmarkStateBesideVault(b *testing.B) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		b.Skip("SKIPPED: there is no vault in the PATH")
