@@ -51,7 +51,12 @@ func runInTurn[T any](ctx context.Context, r *Ring, q queue, work func(context.C
 	return none, r.gaveUp(ctx)
 }
 
-func (r *Ring) noteFailedAttempt(err error) { r.lastFailure.Store(&err) }
+// noteFailedAttempt keeps the refusal of a closed policy until the next answer, because a later timeout does not lift it.
+func (r *Ring) noteFailedAttempt(err error) {
+	if last := r.lastFailure.Load(); last == nil || refusal.RepairOf(*last) != refusal.Reopening {
+		r.lastFailure.Store(&err)
+	}
+}
 
 // gaveUp returns the error of a caller whose context has ended.
 func (r *Ring) gaveUp(ctx context.Context) error {
