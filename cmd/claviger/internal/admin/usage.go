@@ -230,7 +230,9 @@ func LossText(w api.PolicyWitness) string {
 	causes := refusal.DespiteListedCode(w.Failures)
 	for _, f := range w.Failures {
 		// An entry for another image is no cause, whatever else it requires.
-		showsOtherImage := func(other api.Failure) bool { return other.Clause == "RTMR2" && refusal.EntryOf(other) == refusal.EntryOf(f) }
+		showsOtherImage := func(other api.Failure) bool {
+			return other.Clause == "RTMR2" && refusal.EntryOf(other) == refusal.EntryOf(f)
+		}
 		if slices.Contains([]string{"S", "PROD", "SNPKEY", "RTMR0", "RTMR3"}, f.Clause) && !slices.ContainsFunc(w.Failures, showsOtherImage) {
 			causes = append(causes, f)
 		}
