@@ -251,7 +251,7 @@ func (m *meeting) repairPolicy() bool {
 }
 
 func (m *meeting) hasNoJournal() bool {
-	return !slices.ContainsFunc(m.people, func(name string) bool { return !strings.Contains(m.outputs[name], "found no journal") })
+	return !slices.ContainsFunc(m.people, func(name string) bool { return !strings.Contains(m.outputs[name], "If no journal is left") })
 }
 
 // confirmWithoutJournal runs the two commands that repair names if it has found no journal.
