@@ -16,9 +16,9 @@ import (
 type intent struct {
 	document                *govern.Document
 	lostChange              *record            // the last change of the document that was lost
+	lostChanges             []*record          // all of them, in order
 	lastChange              *record            // the last change of the document, lost or not
 	overtaken               *record            // the last lost change after whose loss another change was signed
-	lostDocuments           []*govern.Document // the documents of all lost changes
 	roots                   map[uint64]*record // the creation or rotation that chose each key version's root, by counter
 	moves                   map[string]*record // the last move to another key version, by holder (a workload that needs keys)
 	handovers               map[string]*record // the last acceptance of a key that a build has offered, by key name
@@ -37,7 +37,7 @@ func foldRecords(records []*record, isSettled func(lost *record) bool) *intent {
 		rejectedOffers: map[api.ID]bool{},
 	}
 	for _, r := range records {
-		if in.isUsurped(r) && !isSettled(in.lostChange) {
+		if lost := in.lostChangeBefore(r.Epoch); lost != nil && in.isUsurped(r) && !isSettled(lost) {
 			in.applyUsurped(r)
 		} else {
 			in.applyRecord(r)
@@ -46,12 +46,19 @@ func foldRecords(records []*record, isSettled func(lost *record) bool) *intent {
 	return in
 }
 
+// lostChangeBefore returns the last lost change of an earlier epoch, or nil. A second loss can also take changes of the epoch itself.
+func (in *intent) lostChangeBefore(epoch uint64) *record {
+	for _, r := range slices.Backward(in.lostChanges) {
+		if r.Epoch < epoch {
+			return r
+		}
+	}
+	return nil
+}
+
 // isUsurped reports whether r grants something, and has reached its threshold only because a loss had brought back a
 // removed approver.
 func (in *intent) isUsurped(r *record) bool {
-	if in.lostChange == nil || r.Epoch <= in.lostChange.Epoch {
-		return false
-	}
 	entitled := len(r.approvalsBy(&in.document.Approvers))
 	if entitled == len(r.signatures) || uint64(entitled) >= in.document.Approvers.Threshold {
 		return false
@@ -193,7 +200,7 @@ func (in *intent) applyChange(r *record) {
 	in.lastChange = r
 	if r.isLost() {
 		in.lostChange = r
-		in.lostDocuments = append(in.lostDocuments, r.Document)
+		in.lostChanges = append(in.lostChanges, r)
 	}
 }
 
@@ -202,7 +209,7 @@ func (in *intent) repeatsOutdatedDocument(r *record) bool {
 	if access.SameDocument(in.document, r.base()) {
 		return false
 	}
-	return slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return access.SameDocument(d, r.Document) })
+	return slices.ContainsFunc(in.lostChanges, func(lost *record) bool { return access.SameDocument(lost.Document, r.Document) })
 }
 
 // overtakesLostChange reports whether the change r was signed after the loss of in.lostChange. If r was lost too, it counts
