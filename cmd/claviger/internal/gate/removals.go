@@ -36,6 +36,7 @@ func (c *check) checkReturns() {
 		}
 		if !returns && c.History.Exists {
 			c.warnOfWeakening(right)
+			c.warnOfRevokedImage(right)
 		}
 	}
 	reasons := refused.TextsBeyond(nil)
@@ -79,6 +80,15 @@ func (c *check) bringsBack(right, removed access.Right) bool {
 	hadRight := func(d *govern.Document) bool { return slices.ContainsFunc(access.Of(d), right.Equal) }
 	isPart := access.Rights{removed}.Covers(right)
 	return isPart && slices.ContainsFunc(c.History.Documents(), hadRight)
+}
+
+// warnOfRevokedImage covers a repair that allows a revoked image on other firmware, which undoes no removed entry.
+func (c *check) warnOfRevokedImage(right access.Right) {
+	for _, removal := range c.removals {
+		if c.Source == FromJournal && removal.Kind == access.Build && right.IsRevokedCode(removal.Right, c.inForce) {
+			c.Warnings.Add(Warning{Code: WarnBringsBack, Text: c.describeReturn(right, removal)})
+		}
+	}
 }
 
 func (c *check) warnOfWeakening(right access.Right) {
