@@ -77,7 +77,7 @@ func TestLanguagesOpenEachOthersBlobs(t *testing.T) {
 	s.openInAllLanguages()
 
 	// The program revokes its own build, and calls until the agent refuses.
-	build := s.mustRun("claviger here --machine guest --image orders --kind tdx | grep -om1 'TD:.*RTMR2:[0-9a-f]*'")
+	build := s.mustRun("claviger here --machine guest --image orders --kind tdx | grep -o 'TD:.*RTMR2:[0-9a-f]*' | sed -n 1p")
 	unseal := callWithPython("unseal/orders <" + s.files[0])
 	s.wantRefusal(s.underAgent(fmt.Sprintf("%s && claviger policy revoke %s %s %s && while %[1]s; do sleep 0.2; done; false",
 		unseal, guidePolicy, build, approverKeys)), `403.*"denied"`)

@@ -47,5 +47,5 @@ func followState(r *pageReader) {
 	shelltest.NeedPrograms(r.t, debianPython)
 	r.followPage("docs/tutorials/state.md")
 	r.runCommand("rm counter.state && ! go run -C orders .", "not the newest state: the blob is missing")
-	r.runCommand("! "+ordersAgent+"-- python3 counter.py", `"stale".*--accept`)
+	r.runCommand("! "+ordersAgent+"-- python3 counter.py", `--accept.*"stale"`)
 }
