@@ -59,7 +59,7 @@ func (c *Connection) Keys(name string) (_ *Keys, err error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	k := &Keys{name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy)}
+	k := &Keys{name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy), positions: &positions{}, updates: &turns{}}
 	k.ring, err = blobs.New(blobs.Config{
 		Cluster:          c.Cluster,
 		Keys:             k.policyKeys,

@@ -23,8 +23,8 @@ type Keys struct {
 	conn       *Connection
 	policyKeys *workloadkeys.Keys
 	ring       *blobs.Ring
-	positions  positions
-	updates    turns // of states
+	positions  *positions
+	updates    *turns // of states
 	closed     atomic.Bool
 	ownsConn   bool // Close also closes the place and the client
 }
