@@ -85,7 +85,11 @@ func (c *check) bringsBack(right, removed access.Right) bool {
 // warnOfRevokedImage covers a repair that allows a revoked image on other firmware, which undoes no removed entry.
 func (c *check) warnOfRevokedImage(right access.Right) {
 	for _, removal := range c.removals {
-		if c.Source == FromJournal && removal.Kind == access.Build && right.IsRevokedCode(removal.Right, c.inForce) {
+		if c.Source != FromJournal || removal.Kind != access.Build || removal.Statement().Document == nil {
+			continue
+		}
+		left := access.Of(removal.Statement().Document) // a move to other firmware leaves the image allowed
+		if right.IsRevokedCode(removal.Right, c.inForce) && right.IsRevokedCode(removal.Right, left) {
 			c.Warnings.Add(Warning{Code: WarnBringsBack, Text: c.describeReturn(right, removal)})
 		}
 	}
