@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -356,40 +358,63 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 // From feature level 14 on, each epoch encrypts its archives under its own root. The operators abandon such an epoch 2, and open
 // epoch 3 with a build of level 13, which still uses the first root. To a later recovery that has the roots of epoch 2, the archive
 // of epoch 3 looks forged, so it refuses and names the roots' file. Without that file, it succeeds.
+//
+// No current build can open such an epoch, so the disks are recorded. They were written in fake time, and in the simulated world
+// that this test's name selects.
 func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
-	testtier.Long(t)
 	t.Parallel()
-	l := newRecoverySite(t)
-	withLevel := func(level uint64) { l.tune = func(n *Node) { n.replica.level = level } }
-	withLevel(13)
-	l.bootstrapCluster("a")
-	first := l.crashAll()
-	l.tune = l.net.attachNode // undoes withLevel, so the next node is the current build
-	l.awaitReady(l.recoverOn("a", l.recoveryFromDisks(first)))
-	givenUp := l.crashAll()
+	inFakeTime(t, func(t *testing.T) {
+		dir := t.TempDir()
+		copyDir(t, "testdata/level-13-after-14", dir)
+		var recorded struct {
+			Pins   Pins
+			Shares [][]byte
+			Key    []byte // of generation 2, as epoch 3 released it
+		}
+		raw, err := os.ReadFile(filepath.Join(dir, "cluster.json"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := json.Unmarshal(raw, &recorded); err != nil {
+			t.Fatal(err)
+		}
+		l := newRecoverySite(t)
+		l.pins = recorded.Pins
+		for _, raw := range recorded.Shares {
+			share, err := kds.ParseShare(raw)
+			if err != nil {
+				t.Fatal(err)
+			}
+			l.shares = append(l.shares, share)
+		}
+		const (
+			archive2 = "epoch-2/1c395080d942b98642dbd18c8385f8e33e0dbf35c945909b558e013f60dd6ce2"
+			archive3 = "epoch-3/fd8c5c0b32e7d5028107bc66fb844390fcd42fefffb6edd5b86dc367372fea00"
+			roots2   = "epoch-2/roots-2-460385b09ac7a2b0.wrapped"
+			roots3   = "epoch-3/roots-2-fbc4d5ce61ef1e16.wrapped"
+		)
+		recoveryWith := func(roots ...string) *Recovery {
+			r := l.recoveryFromDisks(nil)
+			r.Archives = []string{filepath.Join(dir, archive3), filepath.Join(dir, archive2)}
+			for _, name := range roots {
+				r.Wrapped = append(r.Wrapped, filepath.Join(dir, name))
+			}
+			return r
+		}
 
-	withLevel(13)
-	r := l.recoveryFromDisks(first)
-	r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
-	l.awaitReady(l.recoverOn("a", r))
-	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 2)
-	third := l.crashAll()
-
-	l.tune = l.net.attachNode // undoes withLevel, so the next node is the current build
-	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
-	r.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
-		return nil, errors.New(report.Archives[0].Problem)
-	}
-	if err := l.refusedRecovery("a", r); !errorContaining("start again without", filepath.Base(wrappedOf(givenUp[0])))(err) {
-		t.Errorf("with the roots that were given up: %v, want a refusal that names their file", err)
-	}
-	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
-	r.Wrapped = r.Wrapped[:1] // only the roots of epoch 3
-	n := l.recoverOn("a", r)
-	l.awaitReady(n)
-	if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2); !bytes.Equal(got, want) {
-		t.Error("the recovered cluster releases a different key, want the original one")
-	}
+		r := recoveryWith(roots3, roots2)
+		r.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
+			return nil, errors.New(report.Archives[0].Problem)
+		}
+		if err := l.refusedRecovery("a", r); !errorContaining("start again without", filepath.Base(roots2))(err) {
+			t.Errorf("with the roots that were given up: %v, want a refusal that names their file", err)
+		}
+		n := l.recoverOn("a", recoveryWith(roots3))
+		l.awaitReady(n)
+		if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2); !bytes.Equal(got, recorded.Key) {
+			t.Error("the recovered cluster releases a different key, want the original one")
+		}
+	})
 }
 
 // Epoch 2 encrypts its archives under its own root. A recovery stops that epoch's surviving node, and is then abandoned. A second

@@ -8,17 +8,12 @@ import (
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/wrapped"
-	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 )
 
 // Former operators can have old roots (root secrets) and the identity key. With those they can write any history (log of a
 // server), and name themselves in it as operators. The rules in this file ensure that such a history gets no newer roots.
 // They trust only the facts that are stored inside the secrets, beside the newest root.
-
-// levelEpochRoots is the feature level from which a recovery makes a root that encrypts the archives of the new epoch. Older builds
-// cannot join that epoch.
-const levelEpochRoots = state.LevelSecrets
 
 // newestRootEpoch returns the last epoch that has a root of its own in s, or 0.
 func newestRootEpoch(s *kds.Secrets) uint64 { return slices.Max(s.RootEpochs()) }
@@ -28,16 +23,6 @@ func hasEpochRoot(s *kds.Secrets) bool { return newestRootEpoch(s) != 0 }
 
 // newestRoot returns the id of the newest root in s. Generations count from 1.
 func newestRoot(s *kds.Secrets) api.ID { return s.GenerationIDs()[s.Generation()-1] }
-
-// nextSecrets adds the root of the new epoch. Below levelEpochRoots, that root is not tied to the epoch, so that older builds can
-// still read the secrets and join. They cannot do so anyway once any epoch has a root of its own.
-func (r *recovery) nextSecrets(accepted *acceptedStatement) (*kds.Secrets, error) {
-	olderBuildsMayJoin := r.Level < levelEpochRoots && !hasEpochRoot(accepted.secrets)
-	if olderBuildsMayJoin {
-		return accepted.secrets.NextGeneration()
-	}
-	return accepted.secrets.NextEpoch(accepted.statement.Epoch, &accepted.sourceView.Operators)
-}
 
 // MarkKey returns the raftstore.Config.MarkKey of a server, or the zero key if the first root encrypts its archive. The key is
 // derived from the first root, so that a recovery with older roots still notices the later epoch.

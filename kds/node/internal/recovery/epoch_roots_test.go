@@ -38,7 +38,7 @@ func (w *world) epochOf(s *kds.Secrets, epoch uint64) []state.Entry {
 func (w *world) recoverFromArchive(dir string, held ...*kds.Secrets) (*recovery, *Findings) {
 	w.t.Helper()
 	r := w.newRecovery()
-	r.Level, r.roots, r.openedWithRoots, r.Archives, r.Records = levelEpochRoots, nil, false, []string{dir}, file.Records
+	r.roots, r.openedWithRoots, r.Archives, r.Records = nil, false, []string{dir}, file.Records
 	for _, s := range held {
 		r.roots.addOnce(s)
 	}
