@@ -51,6 +51,10 @@ func (c *checker) partsOfData() (parts []func(*checker)) {
 		}
 		parts = append(parts, func(c *checker) { c.checkMixed(release, commits[i]) })
 	}
+	for _, old := range oldWorkloadCases {
+		commit := commits[slices.Index(all, old.release)]
+		parts = append(parts, func(c *checker) { c.checkOldWorkload(old, commit) })
+	}
 	return parts
 }
 

@@ -193,6 +193,14 @@ func one(err error) []string {
 	return []string{err.Error()}
 }
 
+// asError is the inverse of one.
+func asError(breaks []string) error {
+	if len(breaks) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(breaks, "; "))
+}
+
 // readAccepted reads the breaks that people have decided to accept.
 func (c *checker) readAccepted() error {
 	lines, err := readLines(filepath.Join(c.here, "accepted.txt"))

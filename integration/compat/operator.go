@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 // operatorFolder has the operators' cluster folder, production/, and the disks of its three nodes.
@@ -170,12 +169,4 @@ func (s *site) recoverOverNetwork(source, share []string, operatorKey string, te
 		}
 	}
 	return errors.Join(s.claviger(nil, append(approve, "--statement", read.Statement, "--key", operatorKey)...), s.claviger(nil, run...))
-}
-
-// asError is the inverse of one.
-func asError(breaks []string) error {
-	if len(breaks) == 0 {
-		return nil
-	}
-	return errors.New(strings.Join(breaks, "; "))
 }
