@@ -30,3 +30,17 @@ func TestRecordedPackagesKeepTheirImportPaths(t *testing.T) {
 		t.Errorf("recorded packages = %q, want %q", got, paths)
 	}
 }
+
+func TestSupportedPackagesComeFromOneSectionOfTheManual(t *testing.T) {
+	page := "# Go SDK\n`before`\n\n## Supported packages\n\n| Sealing | `claviger`, `enclave/seal` |\n\n## Next\n`after`\n"
+	got, err := supportedPackages(page)
+	if err != nil {
+		t.Fatalf("read the section: %v", err)
+	}
+	if want := []string{modulePath, modulePath + "/enclave/seal"}; !slices.Equal(got, want) {
+		t.Errorf("packages = %q, want %q", got, want)
+	}
+	if _, err := supportedPackages("# Go SDK\n`claviger`\n"); err == nil {
+		t.Error("a page without the section is accepted")
+	}
+}

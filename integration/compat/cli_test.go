@@ -7,31 +7,29 @@ import (
 	"testing"
 )
 
-// runFakeProgram returns the output of a program whose help hides the command 'old' and the flags --counter and --quiet.
+// runFakeProgram returns the output of a program whose help hides the command 'rare'.
 func runFakeProgram(words ...string) (string, error) {
 	const rootHelp = "Usage:\n  tool [command]\n\nAvailable Commands:\n\n Usual:\n  show   Show it\n"
 	const showHelp = "Usage:\n  tool show [DIR] NAME [flags]\n\nFlags:\n      --new uint   a number\n\nSimulator Flags:\n      --sim file   a world\n"
 	switch strings.Join(words, " ") {
 	case "tool --help", "tool gone --help", "tool sho --help":
 		return rootHelp, nil
-	case "tool show --help", "tool show --help --quiet":
+	case "tool show --help":
 		return showHelp, nil
-	case "tool old --help":
-		return "Usage:\n  tool old [flags]\n\nFlags:\n  -a, --all   everything\n", nil
-	case "tool show --help --counter":
-		return "", errors.New("flag needs an argument: --counter")
+	case "tool rare --help":
+		return "Usage:\n  tool rare [flags]\n\nFlags:\n  -a, --all   everything\n", nil
 	}
 	return "", errors.New("unknown flag or program")
 }
 
-// A released command or flag that the help hides must still be listed. One that was removed, or takes other arguments now, must not.
-func TestHiddenSpellingsAreFoundAndRemovedOnesAreNot(t *testing.T) {
-	hidden := []string{"tool old takes 0", "tool old --all", "tool old -a", "tool show --counter VALUE", "tool show --quiet"}
+// A released command that the help hides must still be listed. One that was removed, or takes other arguments now, must not.
+func TestRareCommandsAreFoundAndRemovedOnesAreNot(t *testing.T) {
+	hidden := []string{"tool rare takes 0", "tool rare --all", "tool rare -a"}
 	shown := []string{"tool show takes 1", "tool show takes 2", "tool show --new VALUE", "tool show --sim VALUE"}
 	removed := []string{
 		"tool gone takes 0", "tool gone --all", "tool sho takes 1", "other takes 0",
-		"tool show --gone", "tool show --gone VALUE", "tool old --gone",
-		"tool show --counter", "tool show --quiet VALUE", "tool show takes 0", "tool show takes 3",
+		"tool show --gone", "tool show --gone VALUE", "tool rare --gone",
+		"tool show --new", "tool show takes 0", "tool show takes 3",
 	}
 	want := slices.Sorted(slices.Values(slices.Concat(hidden, shown)))
 

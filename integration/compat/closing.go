@@ -46,7 +46,7 @@ func (s *site) deriveUnder(policy string, flags ...string) ([]string, error) {
 		return nil, err
 	}
 	derive := []string{"key", "derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}
-	return signed(slices.Concat(derive, []string{"--constraint", shown.Constraint}, flags)), nil
+	return signed(slices.Concat(derive, []string{"--policy", shown.Constraint}, flags)), nil
 }
 
 // keepClosing wants a later build to refuse closedPolicy, and to serve reopenedPolicy, until Alice reopens the first too.

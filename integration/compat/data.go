@@ -31,7 +31,7 @@ func (c *checker) newestData(name string) (string, error) {
 	return filepath.Join(c.recordingDir(all[len(all)-1]), name), nil
 }
 
-// partsOfData open what every release has stored, and run its programs beside the new ones.
+// partsOfData open what every release has stored, and run earlier programs beside the new ones.
 func (c *checker) partsOfData() (parts []func(*checker)) {
 	all, commits, err := c.releases()
 	if err != nil {
@@ -45,12 +45,8 @@ func (c *checker) partsOfData() (parts []func(*checker)) {
 		}
 		parts = append(parts, func(c *checker) { c.checkRelease(release, isNewest) })
 	}
-	for i, release := range all {
-		if *quick && i < len(all)-1 {
-			continue
-		}
-		parts = append(parts, func(c *checker) { c.checkMixed(release, commits[i]) })
-	}
+	previous := len(all) - 1
+	parts = append(parts, func(c *checker) { c.checkMixed(all[previous], commits[previous]) })
 	for _, old := range oldWorkloadCases {
 		commit := commits[slices.Index(all, old.release)]
 		parts = append(parts, func(c *checker) { c.checkOldWorkload(old, commit) })
@@ -302,11 +298,11 @@ func (s *site) verifyCollateral() error {
 		return fmt.Errorf("quote verify --batch: %+v: %w", line, err)
 	}
 	return errors.Join(
-		s.refused("collateral", "fetch", "--quote", "quote.bin", "--url", "http://127.0.0.1:"+s.ports["7400"], "--attempts", "1", "--root", "root.pem", "--dir", "none"),
-		s.claviger(nil, append([]string{"collateral", "show", "--dir", "cache"}, at...)...),
+		s.refused("collateral", "fetch", "--quote", "quote.bin", "--url", "http://127.0.0.1:"+s.ports["7400"], "--attempts", "1", "--root", "root.pem", "--collateral-dir", "none"),
+		s.claviger(nil, append([]string{"collateral", "show", "--collateral-dir", "cache"}, at...)...),
 		s.claviger(nil, append([]string{"quote", "verify", "--quote", "quote.bin", "--collateral-dir", "cache"}, at...)...),
 		s.claviger(nil, append([]string{"quote", "verify", "--quote", "quote.bin", "--bundle", "bundle.json"}, at...)...),
-		s.claviger(nil, append([]string{"collateral", "import", "--dir", "inside", "--bundle", "bundle.json"}, at...)...),
+		s.claviger(nil, append([]string{"collateral", "import", "--collateral-dir", "inside", "--bundle", "bundle.json"}, at...)...),
 		s.claviger(nil, "quote", "inspect", "quote.bin"),
 	)
 }

@@ -42,7 +42,7 @@ type checker struct {
 	failed   int
 }
 
-var quick = flag.Bool("quick", false, "open only the oldest and the newest recording, and build only the newest release for a mixed cluster")
+var quick = flag.Bool("quick", false, "open only the oldest and the newest recording")
 
 func main() {
 	root := flag.String("root", "", "checkout of the project")

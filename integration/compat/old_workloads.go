@@ -170,12 +170,12 @@ func (w *oldWorkload) blockRetirement() error {
 	if !within(held, inventory) {
 		return fmt.Errorf("no build holds the first version: %.400s", asJSON(inventory))
 	}
-	return w.refused(signed([]string{"key", "retire", name, "--counter", "1"}, "alice", "bob")...)
+	return w.refused(signed([]string{"key", "retire", name, "--key-version", "1"}, "alice", "bob")...)
 }
 
 // serveBesideDisabledVersion disables a version of the guest's keys. Release 0.8.0 knows neither that statement nor its error code.
 func (w *oldWorkload) serveBesideDisabledVersion() error {
-	if err := w.claviger(nil, signed([]string{"key", "disable", shop, "--counter", "1"}, "alice", "bob")...); err != nil {
+	if err := w.claviger(nil, signed([]string{"key", "disable", shop, "--key-version", "1"}, "alice", "bob")...); err != nil {
 		return err
 	}
 	g := w.want.Guest

@@ -56,7 +56,7 @@ func (s *site) recordSealedData(want *clusterCase) error {
 	if err := s.remember(want, ofHolds, []string{"versions"}, signed([]string{"key", "inventory", ledgerPolicy}, "alice")...); err != nil {
 		return err
 	}
-	retire := signed([]string{"key", "retire", ledgerPolicy, "--counter", "1"}, "alice", "bob")
+	retire := signed([]string{"key", "retire", ledgerPolicy, "--key-version", "1"}, "alice", "bob")
 	want.Readings = append(want.Readings, reading{Of: ofHolds, Args: retire, Refused: true})
 
 	printPin := signed([]string{"policy", "show", ledgerPolicy, "--pin", "--cluster", pinFile})

@@ -16,8 +16,7 @@ import (
 var releaseName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,40}$`)
 
 // record writes down what the checkout promises: its Go API, its commands, data that it has stored, and what its servers and
-// commands answer. Data of earlier releases stays, and so do their answers. The Go API and the commands become those of this release, which
-// has all that earlier ones had: run the check first.
+// commands answer. Data of earlier releases stays. All else becomes that of this release, so run the check first.
 func (c *checker) record(release string) error {
 	if !releaseName.MatchString(release) {
 		return fmt.Errorf("-record %q: use 1 to 41 of a-z, 0-9, '.' and '-'", release)
@@ -73,8 +72,9 @@ func (c *checker) record(release string) error {
 		fields = append(fields, f)
 	}
 	return errors.Join(
-		c.addLines("http.txt", "Every route, what it takes, and what it answers. Made by asking a running cluster.", c.routes),
-		c.addLines("json.txt", "Fields that commands print with --json.", fields),
+		os.RemoveAll(filepath.Join(c.here, "accepted.txt")),
+		c.writeAnswers("http.txt", "Every route, what it takes, and what it answers. Made by asking a running cluster.", c.routes),
+		c.writeAnswers("json.txt", "Fields that commands print with --json.", fields),
 	)
 }
 
@@ -103,13 +103,9 @@ var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[
 	`|^claviger cluster status: \S*slow_write_ms |^claviger cluster may-stop \w+: slow_disks` +
 	`|^\w+ api:\S+ \d+ (warnings\[|loses_incomplete|gaps\[\]\.(node|until|first_time) )`)
 
-// addLines writes a listing with what it had: some answers come with data of earlier releases only.
-func (c *checker) addLines(file, about string, lines []string) error {
-	before, err := readLines(filepath.Join(c.here, file))
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return c.writeLines(file, about, append(slices.DeleteFunc(lines, byChance.MatchString), before...))
+// writeAnswers writes a listing of routes or fields, without those that are there only by chance.
+func (c *checker) writeAnswers(file, about string, lines []string) error {
+	return c.writeLines(file, about, slices.DeleteFunc(lines, byChance.MatchString))
 }
 
 func (c *checker) recordData(dir string) error {
@@ -347,7 +343,7 @@ func (s *site) archiveKind(kind string) error {
 // handOut asks for keys of every purpose.
 func (s *site) handOut(want *clusterCase) error {
 	app := []string{"derive", "--machine", "app", "--image", "orders"}
-	signed := []string{"public", "--constraint", "S:" + strings.Repeat("49", 32) + " PROD:3 REVOKE:2 SEC:SECURE EXPIRE:P30D"}
+	signed := []string{"public", "--policy", "S:" + strings.Repeat("49", 32) + " PROD:3 REVOKE:2 SEC:SECURE EXPIRE:P30D"}
 	requests := [][]string{
 		append(app[:5:5], "--name", "files", "--purpose", "raw/64"),
 		append(app[:5:5], "--name", "inbox", "--purpose", "x25519"),

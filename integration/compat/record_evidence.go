@@ -65,11 +65,11 @@ func (s *site) keepCollateral(dir string) error {
 	}
 	url := "http://127.0.0.1:" + s.ports["7400"]
 	if err := s.until("collateral is fetched", "pcs", func() bool {
-		return s.claviger(nil, "collateral", "fetch", "--quote", "quote.bin", "--url", url, "--root", "root.pem", "--dir", "cache") == nil
+		return s.claviger(nil, "collateral", "fetch", "--quote", "quote.bin", "--url", url, "--root", "root.pem", "--collateral-dir", "cache") == nil
 	}); err != nil {
 		return err
 	}
-	if err := s.claviger(nil, "collateral", "export", "--dir", "cache", "--quote", "quote.bin", "--root", "root.pem", "--out", "bundle.json"); err != nil {
+	if err := s.claviger(nil, "collateral", "export", "--collateral-dir", "cache", "--quote", "quote.bin", "--root", "root.pem", "--out", "bundle.json"); err != nil {
 		return err
 	}
 	names := []string{"quote.bin", "root.pem", "bundle.json"}

@@ -48,7 +48,7 @@ func (s *site) changeAfterSnapshot(want *clusterCase) error {
 		{Args: signed([]string{"repair", shop}, "alice", "bob")},
 		{Args: withRecord("after"), Refused: true},
 		{Args: g.command("guest-receipt")},
-		{Args: signed([]string{"key", "moved", shop, "program:after", "--generation", "1", "--counter", "2"}, "alice", "bob")}, // a record file cannot restore a lost hold
+		{Args: signed([]string{"key", "moved", shop, "program:after", "--generation", "1", "--key-version", "2"}, "alice", "bob")}, // a record file cannot restore a lost hold
 		{Args: signed([]string{"repair", shop, "--confirm"}, "alice", "bob")},
 	}
 	err = errors.Join(

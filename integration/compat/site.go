@@ -315,7 +315,7 @@ func (s *site) get(url string) (int, []byte, error) {
 
 // claviger runs the command line with --json in the site, decodes what it prints, and notes the fields.
 func (s *site) claviger(into any, args ...string) error {
-	out, err := s.c.output(s.dir, nil, filepath.Join(s.bin, "claviger"), append([]string{"--json"}, args...)...)
+	out, err := s.c.output(s.dir, nil, filepath.Join(s.bin, "claviger"), s.commandLine(args)...)
 	if err != nil {
 		return err
 	}
@@ -436,7 +436,7 @@ func (s *site) refusedWith(want object, args ...string) error {
 	}
 	ctx, cancel := context.WithTimeout(s.c.ctx, time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, "claviger"), append([]string{"--json"}, args...)...)
+	cmd := exec.CommandContext(ctx, filepath.Join(s.bin, "claviger"), s.commandLine(args)...)
 	var why bytes.Buffer
 	cmd.Dir, cmd.Stderr = s.dir, &why
 	if err := cmd.Run(); cmd.ProcessState == nil || exitCode(cmd) != 1 {

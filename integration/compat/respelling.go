@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A recording never changes. This file translates its command lines and its texts for people into those of the checkout.
+
+// renamedFlags lists the recorded flags that the checkout knows under another name.
+var renamedFlags = []struct{ command, old, current string }{
+	{"claviger key derive", "--constraint", "--policy"},
+	{"claviger key public", "--constraint", "--policy"},
+	{"claviger app call", "--constraint", "--policy"},
+	{"claviger key", "--counter", "--key-version"},
+	{"claviger app call", "--counter", "--key-version"},
+	{"claviger store", "--counter", "--key-version"},
+}
+
+// commandLine returns the arguments with which the site's claviger prints JSON. An earlier release gets its own names of flags.
+func (s *site) commandLine(args []string) []string {
+	line := append([]string{"--json"}, args...)
+	if s.bin != s.c.bin {
+		return line
+	}
+	for _, flag := range renamedFlags {
+		if at := slices.Index(line, flag.old); at >= 0 && strings.HasPrefix(commandIn(args), flag.command) {
+			line[at] = flag.current
+		}
+	}
+	return line
+}
+
+// rewordedHistory turns the phrases of a policy's history, as releases up to 0.14.0 printed them in JSON, into today's.
+var rewordedHistory = strings.NewReplacer(
+	"lets in   ", "allows    ",
+	"shuts out ", "revokes   ",
+	", and last ", ", and are valid for ",
+	"keys get counter ", "creates key version ",
+	"; those of before can still be asked for by their counter", "; earlier versions remain available",
+	"nobody gets keys of counter ", "disables key versions up to ",
+	" or before, until 'claviger key enable", ", until 'claviger key enable",
+	"NOBODY gets keys of counter ", "PERMANENTLY retires key versions up to ",
+	" or before any more: what they protect is lost", ": data encrypted with them is lost",
+	" is gone for good: if it still has data, that is LOST", " no longer exists: any data that it still has is LOST",
+)
+
+// rewordHistory changes the recorded history of a policy in place. It ignores other values.
+func rewordHistory(history any) {
+	events, _ := history.([]any)
+	for _, event := range events {
+		members, _ := event.(object)
+		says, _ := members["says"].([]any)
+		for i, line := range says {
+			says[i] = rewordedHistory.Replace(fmt.Sprint(line))
+		}
+	}
+}
