@@ -391,11 +391,7 @@ func TestMetrics(t *testing.T) {
 // collateral: every one gets its key, and every receipt its own leaf.
 func TestConcurrentReleases(t *testing.T) {
 	t.Parallel()
-	runWithAndWithoutBatches(t, concurrentReleases)
-}
-
-func concurrentReleases(t *testing.T, level uint64) {
-	w := newWorldAt(t, level)
+	w := newWorld(t)
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	const n = 32
 	var replies [n]api.KeyReply

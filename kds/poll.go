@@ -1,7 +1,6 @@
 package kds
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"sync"
@@ -11,17 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-const (
-	revisionPolls = 15                     // the first API revision whose clients poll
-	pollSpacing   = 150 * time.Millisecond // between the starts of two groups of polls
-)
-
-// isPoll reports whether a request is an agent's poll for changes. A poll has the form of a request that reads a hold (the
-// cluster's record of a needed key version), but with a reserved name. See "Polls" in DESIGN.md.
-func isPoll(ctx context.Context, req *api.HoldRequest) bool {
-	pollHolder := api.Holder{Kind: api.HolderProgram, Name: api.PollHolder}
-	return req.Holder == pollHolder && req.Set == nil && api.Reader(ctx) >= revisionPolls
-}
+const pollSpacing = 150 * time.Millisecond // between the starts of two groups of polls
 
 // pollPacer lets polls proceed in groups. Most of a single poll's cost is the round in which a quorum confirms the leader, and
 // concurrent reads share that round. The round still begins after the request, so no answer depends on a clock.

@@ -17,11 +17,7 @@ import (
 // maxDecisionAttempts, and releases no key.
 func TestRejectedRecordGivesNoKey(t *testing.T) {
 	t.Parallel()
-	runWithAndWithoutBatches(t, rejectedRecordGivesNoKey)
-}
-
-func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
-	w := newWorldAt(t, level)
+	w := newWorld(t)
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.mustRelease(ev, newKeyRequest())
 	day := w.clock
@@ -54,11 +50,7 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 // If the collateral changes once during a key release, the node decides again with the new set and succeeds.
 func TestReleaseDecidesAgain(t *testing.T) {
 	t.Parallel()
-	runWithAndWithoutBatches(t, releaseDecidesAgain)
-}
-
-func releaseDecidesAgain(t *testing.T, level uint64) {
-	w := newWorldAt(t, level)
+	w := newWorld(t)
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.mustRelease(ev, newKeyRequest())
 	w.clock = w.clock.AddDate(0, 0, 2)

@@ -12,7 +12,6 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/client"
 )
 
 // HeirRegister is the prefix of the name of a rollback register in the cluster. The app's Name follows it. That register does not
@@ -54,7 +53,6 @@ func isRefusedRegister(err error) bool {
 	refusals := []error{
 		persist.ErrUnconfirmed,
 		persist.ErrRemoved,
-		client.ErrOutdated,
 		&api.Problem{Code: api.CodePolicyDenied},
 		&api.Problem{Code: api.CodeEvidenceRefused},
 		&api.Problem{Code: api.CodeBadRequest},

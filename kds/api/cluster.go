@@ -111,20 +111,6 @@ func (c *Cluster) Mandate(m *Manifest) (Mandate, error) {
 	return ParseMandate(m, c.ClusterID, c.PolicySigned)
 }
 
-// ForOldMandates changes the reply for a client that knows only the manifest's operators. The reply then shows the newest node
-// policy that those operators have signed.
-func (c *Cluster) ForOldMandates() error {
-	m, err := ParseManifest(c.Manifest)
-	if err != nil {
-		return err
-	}
-	c.PolicySigned = OldMandate(c.PolicySigned)
-	p, err := ParseNodePolicy(m, c.ClusterID, c.PolicySigned)
-	c.NodePolicy = p.Version
-	c.NodePolicyNow = p.Constraints
-	return err
-}
-
 // CheckForm checks the form of the reply's unverified fields, such as members and tickets. It does not prove that they are
 // true. It stops a node whose code is no longer trusted from writing arbitrary text to an operator's terminal.
 func (c *Cluster) CheckForm() error {

@@ -177,7 +177,6 @@ const (
 	HoldNoVersion   = "no_version"  // the version of Set does not exist yet
 	HoldFull        = "full"        // the cluster has no capacity for the hold
 	HoldUnconfirmed = "unconfirmed" // the cluster cannot compare the hold with HoldRequest.If; see HoldReply.Unconfirmed
-	HoldUnsupported = "unsupported" // the cluster is below feature level 12
 
 	// HoldOffered means that keys were offered for the name, and wait for the policy's approvers. They may be the keys in Set.
 	HoldOffered = "handover_waits_for_signatures"
@@ -251,7 +250,7 @@ type VersionsReply struct {
 	ClusterID ID           `json:"cluster_id"`
 	Epoch     uint64       `json:"epoch"`
 	Live      LiveVersions `json:"live"`
-	Holds     bool         `json:"holds"` // false below feature level 12; then the fields below are empty
+	Holds     bool         `json:"holds"` // always true; earlier clients ignore the fields below without it
 
 	Pinned      Version     `json:"pinned,omitzero"`       // the version that programs get for Name; absent if no program has asked for that key
 	HandedOver  bool        `json:"handed_over,omitempty"` // programs get the key that Name had under another constraint

@@ -173,24 +173,3 @@ func changesOperators(list []SignedAdmin) bool {
 	}
 	return false
 }
-
-// OldMandate returns the part of a mandate for builds that know only the manifest's operators. That is the newest node policy that
-// those operators have signed.
-func OldMandate(signed []byte) []byte {
-	if len(signed) == 0 || signed[0] != cborArrayOfOne { // not a chain, so old builds can read it
-		return signed
-	}
-	list, err := parseMandates(signed)
-	if err != nil || len(list) == 0 {
-		return nil
-	}
-	// If the manifest's operators have signed a node policy, NextMandate has kept the newest one as the chain's first statement.
-	if st, err := ParseAdmin(list[0].Statement); err != nil || st.Kind != AdminNodePolicy {
-		return nil
-	}
-	raw, err := list[0].Marshal()
-	if err != nil {
-		return nil
-	}
-	return raw
-}

@@ -63,21 +63,6 @@ var statusOf = map[Code]int{
 	CodeClosed:          503,
 }
 
-// laterCodes lists the codes that revision 1 does not know. For each, it gives the first revision that knows it, and the
-// code that older clients get instead.
-var laterCodes = map[Code]struct {
-	since  uint64
-	before Code
-}{
-	CodeNodeOutdated:   {2, CodeBadRequest},
-	CodeClientOutdated: {2, CodeBadRequest},
-	CodeQuota:          {9, CodeBusy},
-	CodeNoSecret:       {12, CodeNotFound},
-	CodeUnconfirmed:    {12, CodePolicyDenied},
-	CodeDisabled:       {13, CodeNotFound},
-	CodeClosed:         {20, CodeBusy},
-}
-
 // Since returns the revision that introduced the code.
 func (c Code) Since() uint64 { return max(1, laterCodes[c].since) } // a code that is not in laterCodes has existed since revision 1
 
@@ -147,24 +132,6 @@ func NewProblem(code Code, detail string) *Problem {
 		Detail: detail,
 		Code:   code,
 	}
-}
-
-// For returns the problem with a code that a client of that revision knows.
-func (p *Problem) For(clientRevision uint64) *Problem {
-	code := p.Code
-	for code.Since() > clientRevision {
-		code = laterCodes[code].before
-	}
-	if code == p.Code {
-		return p
-	}
-	template := NewProblem(code, p.Detail)
-	older := *p
-	older.Type = template.Type
-	older.Title = template.Title
-	older.Status = template.Status
-	older.Code = template.Code
-	return &older
 }
 
 // Error returns title, detail, each distinct hint and then every failed clause, on one line. It replaces unprintable characters,

@@ -41,9 +41,6 @@ func KnownRevision() uint64 { return 20 }
 // Deprecated: use KnownRevision.
 const Revision = 5
 
-// RevisionMandates is the first revision that understands operators other than the manifest's.
-const RevisionMandates = 4
-
 // The two sides name their revisions in these headers, in decimal digits. A missing header means 1.
 const (
 	RevisionHeader = revision.Header  // the sender's revision

@@ -84,15 +84,6 @@ func (p *prover) setAttachments(statement, legacy []byte) {
 	p.legacyAttachment = legacy
 }
 
-// proveToOlderApps makes evidence for apps of earlier builds, which need a quote for each connection.
-func (p *prover) proveToOlderApps(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-	ev, err := p.proveWithPriority(forClients)(ctx, reportData)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	ev.Attachment = p.legacyAttachment
-	return ev, err
-}
-
 // proveForRoots makes evidence for a channel that may carry the root secrets. It quotes reportData, and adds the collateral bundle
 // and the attachment.
 func (p *prover) proveForRoots(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {

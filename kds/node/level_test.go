@@ -1,10 +1,13 @@
 package node
 
 import (
+	"context"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 )
@@ -53,4 +56,43 @@ func TestLargestStateFitsTheStore(t *testing.T) {
 	if size := state.SnapshotLimit() + raftstore.SnapshotHeaderSize; size > raftstore.SnapshotLimit() {
 		t.Errorf("a snapshot may have %d bytes, and the store takes %d", size, raftstore.SnapshotLimit())
 	}
+}
+
+// A lost member of an earlier release keeps the level down. The other nodes then say what to do instead of serving, but they
+// describe the cluster and accept the member's removal. The level then rises, and the cluster serves.
+func TestRemovalOfAnOldMemberLetsTheClusterServe(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.tune = func(n *Node) { n.replica.level = api.ServingLevel - 2 }
+		old := s.startNodes("a")[0]
+		s.tune = nil
+		s.startNodes("b", "c")
+		old.Close()
+		<-old.done
+		s.nodes = s.nodes[1:]
+		leader := s.awaitLeader()
+		c := s.newAppClient(s.apiEndpoints()...)
+
+		wantUpgradeStep := func(what string, err error) {
+			t.Helper()
+			if err == nil || !strings.Contains(err.Error(), api.UpgradeStep) {
+				t.Errorf("%s below the serving level: %v, want the upgrade step", what, err)
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		wantUpgradeStep("a key", err)
+		wantUpgradeStep("readiness", leader.checkReadiness(t.Context()))
+		cluster, err := c.Cluster(t.Context())
+		if err != nil {
+			t.Fatalf("describe the cluster: %v", err)
+		}
+		wantUpgradeStep("the described level", api.CheckLevel(cluster.Level))
+
+		s.mustOperate(c, &api.RemoveSlot{Slot: "a"})
+		waitUntil(t, "the leader is ready", func() bool { return s.awaitLeader().checkReadiness(t.Context()) == nil })
+		s.mustGetKey(c)
+	})
 }

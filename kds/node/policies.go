@@ -144,18 +144,6 @@ func (p *nodePolicies) attachToEvidence() {
 	p.setAttachments(statement, legacy)
 }
 
-// attachmentsWithPolicy adds a signed node policy to a membership statement, in the current form and in the form for apps of
-// earlier builds.
-func attachmentsWithPolicy(statement, signed []byte) (current, legacy []byte, err error) {
-	current, err = withPolicy(statement, signed)
-	if err != nil {
-		return nil, nil, err
-	}
-	// Earlier builds know only the manifest's operators. OldMandate returns the newest policy that those have signed.
-	legacy, err = withPolicy(statement, api.OldMandate(signed))
-	return current, legacy, err
-}
-
 // withPolicy adds a signed node policy to an encoded membership statement.
 func withPolicy(statement, signed []byte) ([]byte, error) {
 	st, err := api.ParseNodeStatement(statement)

@@ -65,6 +65,9 @@ func (n *Node) checkReadiness(context.Context) error {
 	case !hasLeader:
 		return &httpapi.Lack{Part: httpapi.PartQuorum, Err: errNoLeader}
 	}
+	if err := api.CheckLevel(n.replica.machine.Level()); err != nil {
+		return &httpapi.Lack{Part: httpapi.PartBuild, Err: fmt.Errorf("not ready: %w", err)}
+	}
 	if err := n.prover.checkCollateralExpiry(); err != nil {
 		return &httpapi.Lack{Part: httpapi.PartCollateral, Err: err}
 	}

@@ -79,12 +79,11 @@ func Cluster(ctx context.Context, registers Registers, name string) *readiness.L
 	return OfCluster(err)
 }
 
-// OfCluster turns the error of a register request into a readiness failure. It returns nil if err is nil, or if the cluster is
-// too old to have registers. An unconfirmed register is no failure either: a quorum has answered, and stores with newer
-// receipts can write.
+// OfCluster turns the error of a register request into a readiness failure. It returns nil if err is nil. An unconfirmed
+// register is no failure either: a quorum has answered, and stores with newer receipts can write.
 func OfCluster(err error) *readiness.Lack {
 	switch {
-	case err == nil, errors.Is(err, client.ErrOutdated), errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}):
+	case err == nil:
 		return nil
 	case refusal.RepairOf(err) == refusal.Confirmation:
 		return nil

@@ -18,7 +18,7 @@ import (
 )
 
 // Watch ignores a single failed check. From the second failure in a row it reports each one, and then reports once that the outage is
-// over. ErrOutdated does not count as a failure.
+// over. A cluster that is too old counts as a failure.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused, noQuorum := errors.New("refused"), api.NewProblem(api.CodeNoQuorum, "too few")
@@ -40,7 +40,7 @@ func TestWatch(t *testing.T) {
 			}
 			reports = append(reports, l.Part)
 		})
-		if want := []string{"cluster", "quorum", "nothing"}; !slices.Equal(reports, want) {
+		if want := []string{"cluster", "quorum", "nothing", "cluster"}; !slices.Equal(reports, want) {
 			t.Errorf("got %v, want %v", reports, want)
 		}
 	})

@@ -92,7 +92,7 @@ func AcceptBackup(which, file string, m *backup.Manifest) Change {
 				waitingHashes = append(waitingHashes, st.Accept)
 			}
 		}
-		acceptance, err := registers.AcceptAll(ctx, v, m, waitingHashes...)
+		acceptance, err := registers.AcceptAll(ctx, v, m)
 		if err != nil {
 			return nil, err
 		}
@@ -112,7 +112,7 @@ func AcceptBackup(which, file string, m *backup.Manifest) Change {
 // the backup's states. LoadBackup returns their description.
 func (s *Session) LoadBackup(ctx context.Context, st *govern.Statement, file string, m *backup.Manifest) (says []string, err error) {
 	err = s.reader.withView(ctx, func(ctx context.Context, v *connect.View) error {
-		acceptance, err := registers.AcceptAll(ctx, v, m, st.Accept)
+		acceptance, err := registers.AcceptAll(ctx, v, m)
 		if err != nil {
 			return err
 		}

@@ -1,12 +1,9 @@
 package cluster
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/state"
 )
 
 func TestOperatorsSwitchLeaveOnStop(t *testing.T) {
@@ -27,13 +24,4 @@ func TestOperatorsSwitchLeaveOnStop(t *testing.T) {
 	s.wantOutput(0, "leave-on-stop   off", "status"+onProduction)
 	s.wantOutput(0, "new writes are on one disk", "leave-on-stop --on"+signed)
 	s.wantOutput(0, "leave-on-stop   on", "status"+onProduction)
-}
-
-func TestLeaveOnStopNeedsUpdatedNodes(t *testing.T) {
-	t.Parallel()
-	var f statementFlags
-	_, err := f.prepareChange(api.Cluster{Level: state.LevelDepartures - 1}, nil, &api.LeaveOnStop{Enabled: true}, nil)
-	if err == nil || !strings.Contains(err.Error(), "update all nodes first") {
-		t.Errorf("below the feature level: got %v, want advice to update", err)
-	}
 }
