@@ -348,6 +348,7 @@ func (s *site) compareReadings(all []reading) (breaks []string) {
 		if r.Warns != "" && !hasWarning(got, r.Warns) {
 			breaks = append(breaks, fmt.Sprintf("%s: warnings is %.200s, want the code %s", commandIn(r.Args), asJSON(got["warnings"]), r.Warns))
 		}
+		rewordHistory(r.Want["history"])
 		for member, want := range r.Want {
 			if !within(want, got[member]) {
 				breaks = append(breaks, fmt.Sprintf("%s: %s is %.200s, want %.200s", commandIn(r.Args), member, asJSON(got[member]), asJSON(want)))

@@ -16,29 +16,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// releasedWording converts phrases in a policy's JSON history back to their released wording, which the compatibility suite
-// requires.
-var releasedWording = strings.NewReplacer(
-	"allows    ", "lets in   ",
-	"revokes   ", "shuts out ",
-	", and are valid for ", ", and last ",
-	"creates key version ", "keys get counter ",
-	"; earlier versions remain available", "; those of before can still be asked for by their counter",
-	"disables key versions up to ", "nobody gets keys of counter ",
-	", until 'claviger key enable", " or before, until 'claviger key enable",
-	"PERMANENTLY retires key versions up to ", "NOBODY gets keys of counter ",
-	": data encrypted with them is lost", " or before any more: what they protect is lost",
-	" no longer exists: any data that it still has is LOST", " is gone for good: if it still has data, that is LOST",
-)
-
-func useReleasedWording(l *admin.Life) {
-	for _, event := range l.History {
-		for i, line := range event.Says {
-			event.Says[i] = releasedWording.Replace(line)
-		}
-	}
-}
-
 func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 	cmd := policyShowCommand(s)
 	cmd.Use = "history POLICY"
@@ -95,9 +72,6 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					return err
 				}
 
-				if s.JSON {
-					useReleasedWording(life)
-				}
 				return s.Print(life, func(w io.Writer) { writeLife(w, life, history) })
 			})
 		},

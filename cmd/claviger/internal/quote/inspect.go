@@ -2,7 +2,6 @@ package quote
 
 import (
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"io"
 
@@ -39,8 +38,8 @@ type inspection struct {
 }
 
 type sgxFields struct {
-	MREnclave  string `json:"mr_enclave"`
-	MRSigner   string `json:"mr_signer"`
+	MREnclave  string `json:"mrenclave"`
+	MRSigner   string `json:"mrsigner"`
 	ISVProdID  uint16 `json:"isv_prod_id"`
 	ISVSVN     uint16 `json:"isv_svn"`
 	Attributes string `json:"attributes"`
@@ -48,10 +47,10 @@ type sgxFields struct {
 }
 
 type tdxFields struct {
-	MRTD         string    `json:"mr_td"`
+	MRTD         string    `json:"mrtd"`
 	RTMR         [4]string `json:"rtmr"`
-	MRSEAM       string    `json:"mr_seam"`
-	MRSignerSEAM string    `json:"mr_signer_seam"`
+	MRSEAM       string    `json:"mrseam"`
+	MRSignerSEAM string    `json:"mrsignerseam"`
 	TDAttributes string    `json:"td_attributes"`
 	XFAM         string    `json:"xfam"`
 	TEETCBSVN    string    `json:"tee_tcb_svn"`
@@ -223,25 +222,4 @@ func writePCRs(table cli.Rows, pcrs map[int][]byte) {
 			table.Add(fmt.Sprintf("PCR%d", n), "%x", value)
 		}
 	}
-}
-
-// MarshalJSON also writes the measurements under the names that other commands use. The released names stay for compatibility.
-func (x *sgxFields) MarshalJSON() ([]byte, error) {
-	type released sgxFields
-	return json.Marshal(struct {
-		*released
-		Enclave string `json:"mrenclave"`
-		Signer  string `json:"mrsigner"`
-	}{(*released)(x), x.MREnclave, x.MRSigner})
-}
-
-// MarshalJSON also writes the measurements under the names that other commands use. The released names stay for compatibility.
-func (x *tdxFields) MarshalJSON() ([]byte, error) {
-	type released tdxFields
-	return json.Marshal(struct {
-		*released
-		TD         string `json:"mrtd"`
-		SEAM       string `json:"mrseam"`
-		SignerSEAM string `json:"mrsignerseam"`
-	}{(*released)(x), x.MRTD, x.MRSEAM, x.MRSignerSEAM})
 }

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// The JSON output has each measurement under its original name, such as mr_enclave, and its newer name, such as mrenclave.
-func TestMeasurementsHaveBothNames(t *testing.T) {
+// The JSON output names the measurements as policies and the other commands do.
+func TestMeasurementsHaveTheNamesOfPolicies(t *testing.T) {
 	t.Parallel()
 	for want, v := range map[string]any{
-		`"mr_enclave":"e" "mr_signer":"s" "mrenclave":"e" "mrsigner":"s"`:                           &sgxFields{MREnclave: "e", MRSigner: "s"},
-		`"mr_td":"t" "mr_seam":"m" "mr_signer_seam":"s" "mrtd":"t" "mrseam":"m" "mrsignerseam":"s"`: &tdxFields{MRTD: "t", MRSEAM: "m", MRSignerSEAM: "s"},
+		`"mrenclave":"e" "mrsigner":"s"`:             &sgxFields{MREnclave: "e", MRSigner: "s"},
+		`"mrtd":"t" "mrseam":"m" "mrsignerseam":"s"`: &tdxFields{MRTD: "t", MRSEAM: "m", MRSignerSEAM: "s"},
 	} {
 		raw, err := json.Marshal(v)
 		if err != nil {
