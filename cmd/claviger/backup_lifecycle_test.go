@@ -176,7 +176,7 @@ func (d *developer) writeSignedBackup(constraint string, stores int) {
 	}
 	var key derivedKey
 	check(json.Unmarshal([]byte(d.runForStdout("key", "derive", "--machine", "server", "--image", "orders", "--name", m.KeyName(), "--purpose", backup.KeyPurpose,
-		"--constraint", constraint, "--sim", "world.json", "--cluster", "cluster.json", "--json")), &key))
+		"--policy", constraint, "--sim", "world.json", "--cluster", "cluster.json", "--json")), &key))
 	seed, err := hex.DecodeString(key.Key)
 	check(err)
 	check(m.Sign(ed25519.NewKeyFromSeed(seed)))

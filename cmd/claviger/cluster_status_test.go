@@ -104,7 +104,7 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 	if out := awaitOutput(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
 		t.Errorf("the status does not name the recovery guide:\n%s", out)
 	}
-	if out := awaitOutput(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
+	if out := awaitOutput(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--policy", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
 		t.Errorf("'key public' does not report that it waits:\n%s", out)
 	}
 	awaitOutput(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")

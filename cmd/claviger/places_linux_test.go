@@ -56,7 +56,7 @@ func obtainFirstKey(t *testing.T, place string) {
 	if fake.KernelHashes {
 		inspectMachine += " --kernel-hashes"
 	}
-	inspectMachine += " --collateral cache --url " + service + " --amd-url " + service
+	inspectMachine += " --collateral-dir cache --url " + service + " --amd-url " + service
 	ofFirst, ofSecond := first.runShell(0, first.onFakeVM(inspectMachine)), second.runShell(0, second.onFakeVM(inspectMachine))
 	if noNodes := fake.Provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
 		t.Errorf("'claviger here' is wrong about key nodes; want them ruled out: %t\n%s", noNodes, ofSecond)

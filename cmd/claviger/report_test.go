@@ -146,7 +146,7 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 	if code, _, errs := runClaviger(t, env, "cluster", "setup", site); code != 0 {
 		t.Fatalf("cluster setup: exit code %d: %s", code, errs)
 	}
-	r = reportOf(t, env, []string{"--node", node, "--setup-key", filepath.Join(site, "setup.key")}, `"founding"`)
+	r = reportOf(t, env, []string{"--node", node, "--management-key", filepath.Join(site, "setup.key")}, `"founding"`)
 	if len(r.Nodes[0].Status.Log) == 0 {
 		t.Error("the report lacks the node's log")
 	}

@@ -39,14 +39,13 @@ func helpOf(t *testing.T, command string) string {
 	return out.String()
 }
 
-func TestOldSpellingsWorkAndAreHidden(t *testing.T) {
+func TestFormerNameOfAFlagIsRefusedWithTheCurrentOne(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ command, old, current string }{
 		{"key derive", "constraint", "policy"},
 		{"key retire a/b", "counter", "key-version"},
 		{"app call a b", "constraint", "policy"},
 		{"app call a b", "counter", "key-version"},
-		{"cluster registers", "constraint", "policy"},
 		{"report", "setup-key", "management-key"},
 		{"attest", "collateral", "bundle"},
 		{"here", "collateral", "collateral-dir"},
@@ -54,29 +53,24 @@ func TestOldSpellingsWorkAndAreHidden(t *testing.T) {
 		{"collateral fetch", "pccs", "url"},
 		{"measure", "cpus", "vcpus"},
 	} {
-		old, current := " --"+c.old+" 7", " --"+c.current+" 7"
-		cmd, exit, stderr := parseOnly(t, c.command+old)
-		if flag := cmd.Flag(c.current); exit != 0 || stderr != "" || !flag.Changed || flag.Value.String() != "7" {
-			t.Errorf("%s%s: exit code %d with %q, and --%s is %q", c.command, old, exit, stderr, c.current, flag.Value)
+		_, exit, stderr := parseOnly(t, c.command+" --"+c.old+" 7")
+		if want := "write --" + c.current + " instead"; exit != cli.ExitUsage || !strings.Contains(stderr, want) {
+			t.Errorf("%s --%s: exit code %d with %q, want a usage error with %q", c.command, c.old, exit, stderr, want)
 		}
-		for _, both := range []string{old + current, current + old} {
-			if _, exit, stderr := parseOnly(t, c.command+both); exit != cli.ExitUsage || !strings.Contains(stderr, "old spelling") {
-				t.Errorf("%s%s: exit code %d with %q, want a usage error about the old spelling", c.command, both, exit, stderr)
-			}
-		}
-		if strings.Contains(helpOf(t, c.command), "--"+c.old+" ") {
-			t.Errorf("the help of %s shows --%s", c.command, c.old)
+		if _, exit, stderr := parseOnly(t, c.command+" --"+c.current+" 7"); exit != 0 {
+			t.Errorf("%s --%s: exit code %d with %q", c.command, c.current, exit, stderr)
 		}
 	}
 }
 
-func TestJournalKeepsTheSpellingOfEarlierReleases(t *testing.T) {
+// Operators repeat this command from their journals, and from the logs of workloads that can never be rebuilt.
+func TestClusterRegistersStillTakesConstraint(t *testing.T) {
 	t.Parallel()
-	want := []string{"cluster", "registers", "--constraint", "C:ab"}
+	want := []string{"cluster", "registers", "--policy", "C:ab"}
 	for _, flag := range []string{"--policy", "--constraint"} {
 		cmd, _, _ := parseOnly(t, "cluster registers "+flag+" C:ab")
 		if got := journal.CommandLine(cmd); !slices.Equal(got, want) {
-			t.Errorf("with %s: got %q, want %q", flag, got, want)
+			t.Errorf("with %s, the journal has %q, want %q", flag, got, want)
 		}
 	}
 }
@@ -92,7 +86,7 @@ func TestSecondValueOfAFlagIsNeverSilent(t *testing.T) {
 		{"report --expected a --expected a", 0, ""},
 		{"cluster init d --expected a --expected b", cli.ExitUsage, "given twice"},
 		{"cluster restore d --sha256 a --sha256 b", cli.ExitUsage, "given twice"},
-		{"key derive --constraint a --constraint b", cli.ExitUsage, "given twice"},
+		{"cluster registers --constraint a --policy b", cli.ExitUsage, "given twice"},
 		{"key derive --image-version= --image-version 2", 0, "--image-version is given more than once"},
 		{"cluster stop --cluster a --cluster b", 0, "--cluster is given more than once"},
 		{"cluster stop --timeout 1s --timeout 2s", 0, "--timeout is given more than once"},

@@ -41,7 +41,7 @@ guest --image shop --secret absent=db.txt && exit 1
 guest --image other --secret dbpassword=db.txt && exit 1
 guest --image other --key orders=orders.key && exit 1
 claviger key rotate acme/shop $both
-claviger key disable acme/shop --counter 1 $both
+claviger key disable acme/shop --key-version 1 $both
 claviger policy propose 2.yaml --key alice
 claviger console --key alice >console.log & console=$!
 until grep -q http console.log; do kill -0 $console; sleep 0.1; done

@@ -93,8 +93,8 @@ func (n *monitoredSite) failureCases(t *testing.T) []failure {
 		}
 	}
 	upToDate := strings.Replace(sim.App("orders").Constraint(), "SEC:STALE", "SEC:SECURE", 1)
-	n.DeriveKey("laptop", "--constraint", upToDate)
-	asks := func() { n.Run(testcluster.DeriveArgs("laptop", "--constraint", upToDate, "--timeout", "3s")...) }
+	n.DeriveKey("laptop", "--policy", upToDate)
+	asks := func() { n.Run(testcluster.DeriveArgs("laptop", "--policy", upToDate, "--timeout", "3s")...) }
 	return []failure{{
 		name:   "a node is killed",
 		inject: func() { n.Nodes["c"].Kill() }, repair: func() { n.StartNode("c") },

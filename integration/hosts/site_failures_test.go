@@ -94,7 +94,7 @@ func (d *outageReport) wantErrorCode(t *testing.T, code functions.Code) {
 }
 
 // acceptCommand matches the command that a rollback error suggests.
-var acceptCommand = regexp.MustCompile(`claviger cluster registers --constraint '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
+var acceptCommand = regexp.MustCompile(`claviger cluster registers --policy '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
 
 // acceptRollback runs the command that a refusal names, as operators do.
 func (s *daemonSite) acceptRollback(t *testing.T, refusal string) {
@@ -103,7 +103,7 @@ func (s *daemonSite) acceptRollback(t *testing.T, refusal string) {
 	if m == nil {
 		t.Fatalf("no command in %q", refusal)
 	}
-	s.Claviger("cluster", "registers", "--constraint", m[1], "--name", m[2], "--accept", m[3], "--key", "operator.key", "--sim", "world.json")
+	s.Claviger("cluster", "registers", "--policy", m[1], "--name", m[2], "--accept", m[3], "--key", "operator.key", "--sim", "world.json")
 }
 
 // testRestoredDatabase rolls the database back while the hosts run. They must refuse the old state until the operators accept it.

@@ -97,7 +97,7 @@ func TestExampleGuest(t *testing.T) {
 		t.Error("a service's log is on the console of a production image")
 	}
 
-	s.runAfter(onDev, "claviger key disable dev/notes --counter 1"+devApprover)
+	s.runAfter(onDev, "claviger key disable dev/notes --key-version 1"+devApprover)
 	m = s.bootExample("rotation", "")
 	m.requestNote(1)
 	m.cutPower()

@@ -26,7 +26,7 @@ call_app() {
   rm -f app.log
   CLAVIGER_SIM_KIND=$kind CLAVIGER_MACHINE=$kind CLAVIGER_DATA=data-$kind CLAVIGER_LISTEN=$APP DIARY_NAME=$kind DIARY_POLICY=$POLICY diary >app.log 2>&1 &
   await msg=listening app.log
-  echo "$kind app: $(claviger app call $kind "$@" --url http://$APP --constraint $POLICY --as $kind.sender)"
+  echo "$kind app: $(claviger app call $kind "$@" --url http://$APP --policy $POLICY --as $kind.sender)"
   kill $!; wait $!
 }
 

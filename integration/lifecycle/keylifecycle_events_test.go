@@ -227,7 +227,7 @@ func (env *lifecycleEnv) retireOldestVersion(interrupt bool) {
 // tryRetirement runs 'key retire' once, and returns its output and whether it retired the version.
 func (env *lifecycleEnv) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
 	env.T.Helper()
-	out, err := env.runClaviger(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
+	out, err := env.runClaviger(nil, append([]string{"key", "retire", n.policyName(), "--key-version", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
 	if err != nil {
 		return err.Error(), false
 	}

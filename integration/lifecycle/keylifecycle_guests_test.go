@@ -360,7 +360,7 @@ func (u inboxDriver) writeEntry(number int, text string) error {
 
 // encryptEntries writes entries as a sender does. It needs no enclave.
 func (u inboxDriver) encryptEntries(first int, texts []string, version ...string) error {
-	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, "--constraint", u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
+	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, "--policy", u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
 	if err != nil {
 		return err
 	}
@@ -406,7 +406,7 @@ func (u inboxDriver) reencryptData(bool) error {
 		return err
 	}
 	generation, counter := u.newestVersion()
-	if err := u.encryptEntries(0, texts, "--generation", generation, "--counter", counter); err != nil {
+	if err := u.encryptEntries(0, texts, "--generation", generation, "--key-version", counter); err != nil {
 		return err
 	}
 	return u.keepNewest()

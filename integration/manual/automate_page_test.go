@@ -74,7 +74,7 @@ func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
 
 // checkCIKeyCanOnlyPropose checks that a stolen CI key can neither change the policy or its secrets, nor prevent its own removal.
 func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
-	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" --image `
+	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --policy "$(claviger policy show acme/orders --constraint)" --image `
 	r.runCommand(derive+"orders", "^key ")
 	const show = "claviger policy show acme/orders --document 2>/dev/null"
 	document := r.runCommand(show)

@@ -151,7 +151,7 @@ func followEvidenceGuides(r *pageReader) {
 	r.followPage("docs/how-to/verify-evidence.md")
 	r.runCommand(markdowntest.Script(repo.ReadFile(r.t, "docs/reference/go-sdk.md")), "^age1")
 	// The security levels of docs/reference/policies.md.
-	const outdated = "claviger key derive --machine laptop --image orders --name db --purpose aes-256 --out-of-date-tcb --constraint "
+	const outdated = "claviger key derive --machine laptop --image orders --name db --purpose aes-256 --out-of-date-tcb --policy "
 	r.runCommand(outdated+"$BUILD", "^key ")
 	r.runCommand("! "+outdated+`"$BUILD SEC:SECURE"`, "OutOfDate")
 }

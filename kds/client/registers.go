@@ -303,7 +303,7 @@ func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 func (r *Register) howToConfirm() string {
 	id, governed := r.batcher.constraint.Governed()
 	if !governed {
-		return "Start all workloads of this constraint, and then let the operators confirm: claviger cluster registers --confirm --constraint " +
+		return "Start all workloads of this constraint, and then let the operators confirm: claviger cluster registers --confirm --policy " +
 			remedy.Word(r.batcher.constraint.String())
 	}
 	return fmt.Sprintf("Ask the approvers to finish 'claviger repair %[1]s --key YOUR_KEY --out repair.json'. "+
@@ -314,7 +314,7 @@ func (r *Register) howToConfirm() string {
 // with which command.
 func (r *Register) HowToAccept(state [32]byte) string {
 	people := "operators"
-	command := "claviger cluster registers --constraint " + remedy.Word(r.batcher.constraint.String())
+	command := "claviger cluster registers --policy " + remedy.Word(r.batcher.constraint.String())
 	if id, governed := r.batcher.constraint.Governed(); governed {
 		people = "approvers of the policy"
 		command = "claviger policy registers " + api.ID(id).String()

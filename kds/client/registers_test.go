@@ -91,7 +91,7 @@ func TestHowToAccept(t *testing.T) {
 		c := s.newClient([]string{"a:1"})
 		state := strings.Repeat("ab", 32)
 		for constraint, want := range map[string]string{
-			"C:" + state + " SEC:STALE": `operators can accept it: claviger cluster registers --constraint 'C:` + state + ` SEC:STALE' --name 'it'\''s;$x' --accept ` + state,
+			"C:" + state + " SEC:STALE": `operators can accept it: claviger cluster registers --policy 'C:` + state + ` SEC:STALE' --name 'it'\''s;$x' --accept ` + state,
 			"POLICY:" + state:           `approvers of the policy can accept it: claviger policy registers ` + state + ` --name 'it'\''s;$x' --accept ` + state,
 		} {
 			r, err := c.Register(constraint, "it's;$x")

@@ -159,14 +159,11 @@ func addCompletions(cmd *cobra.Command) {
 	}
 }
 
-// checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It resolves
-// old spellings of flags, refuses missing and empty arguments by name, and then runs the command's own check, if there is one.
+// checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It refuses
+// missing and empty arguments by name, and then runs the command's own check, if there is one.
 func checkArguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
 	allNames := strings.Fields(use)[1:] // without the command's name; optional arguments begin with '['
 	return func(cmd *cobra.Command, args []string) error {
-		if err := forwardOldSpellings(cmd); err != nil {
-			return err
-		}
 		names := allNames
 		if len(args) < len(allNames) && allNames[0][0] == '[' {
 			names = allNames[1:] // as in "logs [DIR] NAME", the first argument is the one that is left out
@@ -203,12 +200,11 @@ func flagError(cmd *cobra.Command, err error) error {
 			return err
 		}
 	}
+	if current := currentName(cmd.Flags(), unknown.GetSpecifiedName()); current != "" {
+		return fmt.Errorf("--%s was renamed: write --%s instead", unknown.GetSpecifiedName(), current)
+	}
 	var names []string
-	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if !IsOldSpelling(f) {
-			names = append(names, f.Name)
-		}
-	})
+	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	return Suggest(err, "--", unknown.GetSpecifiedName(), names)
 }
 

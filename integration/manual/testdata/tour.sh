@@ -13,9 +13,9 @@ claviger cluster status --wait 3 --timeout 2m
 claviger key derive --machine laptop --image orders --name db --purpose aes-256
 claviger key derive --machine server --image orders --name db --purpose aes-256
 claviger key derive --machine server --image thief --name db --purpose aes-256 \
-  --constraint C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab || echo "refused, as it should be"
+  --policy C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab || echo "refused, as it should be"
 claviger key public --name inbox --age \
-  --constraint C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab
+  --policy C:a733bc6c260cfa95ee729a14e12640b1b36db67ea0fc5f502ec3cd63459998ab
 kill -9 $A
 claviger key derive --machine laptop --image orders --name db --purpose aes-256
 clavigerd-sim tour/a.yaml 2>>tour/a.log &

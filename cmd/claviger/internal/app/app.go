@@ -88,12 +88,12 @@ automatically.`,
 	cmd.Flags().StringVar(&f.constraint, "policy", "",
 		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+
 			"/APP if there is one, else the build called APP")
-	cli.OldSpelling(cmd.Flags(), "constraint", "policy")
+	cli.Renamed(cmd.Flags(), "constraint", "policy")
 	cmd.Flags().StringVar(&f.imageVersion, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
 	cmd.Flags().StringVar(&f.senderFile, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
 	cmd.Flags().BoolVar(&f.resume, "resume", false, "adopt the app's record of this sender's messages")
 	cmd.Flags().Uint64Var(&f.keyVersion, "key-version", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
-	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
+	cli.Renamed(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 

@@ -66,7 +66,7 @@ The exit code is 1 if the evidence was refused. The result is still printed and 
 	f.image.Register(cmd)
 	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote, an Open Enclave report or an AWS attestation document; - is standard input")
 	flags.StringVar(&f.collateral, "bundle", "", "bundle `file` with the quote's collateral; default the cluster's own")
-	cli.OldSpelling(flags, "collateral", "bundle")
+	cli.Renamed(flags, "collateral", "bundle")
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the evidence must satisfy")
 	flags.StringVar(&f.reportData, "report-data", "",
 		"128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")

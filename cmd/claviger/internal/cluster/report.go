@@ -97,7 +97,7 @@ to 1.`,
 	cmd.Flags().StringVar(&f.setupKey, "management-key", "",
 		"`file` with a management key, such as setup.key in the cluster's folder; the report then has each node's last error and log lines")
 	f.pccs.register(cmd, "`URL` of a PCCS, for nodes that are not serving and cannot reach Intel")
-	cli.OldSpelling(cmd.Flags(), "setup-key", "management-key")
+	cli.Renamed(cmd.Flags(), "setup-key", "management-key")
 	return cmd
 }
 

@@ -77,7 +77,7 @@ verification.`,
 	flags := cmd.Flags()
 	t.Register(flags)
 	flags.StringVar(&dir, "collateral-dir", "", "`directory` with sets of collateral, which are verified")
-	cli.OldSpelling(flags, "dir", "collateral-dir")
+	cli.Renamed(flags, "dir", "collateral-dir")
 	flags.StringVar(&bundle, "bundle", "", "bundle `file`")
 	f.RegisterCollateral(flags)
 	flags.StringVar(&base, "base", "", "`directory` against which relative paths are resolved")

@@ -44,7 +44,7 @@ func TestFetchFromPCCSWithItsOwnCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out, errs bytes.Buffer
-	fetch := []string{"collateral", "fetch", "--json", "--pccs", server.URL, "--tee", "tdx", "--fmspc", "50806F000000", "--root", root, "--dir", dir}
+	fetch := []string{"collateral", "fetch", "--json", "--url", server.URL, "--tee", "tdx", "--fmspc", "50806F000000", "--root", root, "--collateral-dir", dir}
 	if code := run(t.Context(), fetch, nil, nil, &out, &errs); code != 1 || !strings.Contains(errs.String(), `"reason":"tls"`) {
 		t.Errorf("fetch without --ca-file: exit code %d, want 1 and the reason tls: %s", code, &errs)
 	}

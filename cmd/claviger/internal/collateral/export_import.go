@@ -93,7 +93,7 @@ quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 	set.registerFlags(cmd)
 	t.Register(cmd.Flags())
 	cmd.Flags().StringVar(&dir, "collateral-dir", "", "`directory` to take the set from")
-	cli.OldSpelling(cmd.Flags(), "dir", "collateral-dir")
+	cli.Renamed(cmd.Flags(), "dir", "collateral-dir")
 	cmd.Flags().StringVar(&out, "out", "", "`file` to write the bundle to")
 	return cmd
 }
@@ -170,7 +170,7 @@ or ` + issuerName("processor") + ` next to the bundle, or --collateral-dir.`,
 	f.choice.registerFlags(cmd)
 	f.files.RegisterCollateral(flags)
 	flags.StringVar(&f.dir, "collateral-dir", "", "`directory` to keep the set in; made if it does not exist")
-	cli.OldSpelling(flags, "dir", "collateral-dir")
+	cli.Renamed(flags, "dir", "collateral-dir")
 	flags.StringVar(&f.bundle, "bundle", "", "`file` that was exported")
 	flags.StringVar(&f.issuer, "pck-issuer", "", "PEM `file` with the chain of the PCK CA")
 	flags.StringVar(&f.files.Quote, "quote", "", "`file` with a raw quote: take the chain of the PCK CA from it")

@@ -69,9 +69,9 @@ the field "reason" identifies the cause.`,
 	flags.DurationVar(&f.attemptTimeout, "attempt-timeout", pcs.DefaultAttemptTimeout, "timeout for a single request")
 	flags.IntVar(&f.attempts, "attempts", pcs.DefaultAttempts, "maximum number of attempts for each request after temporary failures")
 	flags.StringVar(&f.dir, "collateral-dir", "", "`directory` to keep the set in; made if it does not exist")
-	cli.OldSpelling(flags, "dir", "collateral-dir")
+	cli.Renamed(flags, "dir", "collateral-dir")
 	flags.StringVar(&f.out, "out", "", "write the bundle to this `file`, and the chain of the PCK CA next to it")
-	cli.OldSpelling(flags, "pccs", "url")
+	cli.Renamed(flags, "pccs", "url")
 	return cmd
 }
 

@@ -46,7 +46,7 @@ func TestOnAWS(t *testing.T) {
 		}
 		var out bytes.Buffer
 		s := &cli.Streams{Out: &out, Err: &out}
-		code := cli.Run(t.Context(), CommandOn(s, platform.Options{Root: world.Root(), Kernel: k}), s, []string{"--offline", "--collateral", t.TempDir()})
+		code := cli.Run(t.Context(), CommandOn(s, platform.Options{Root: world.Root(), Kernel: k}), s, []string{"--offline", "--collateral-dir", t.TempDir()})
 		t.Logf("%s:\n%s", name, &out)
 		if (code == cli.ExitDone) != (c.change == nil) {
 			t.Errorf("%s: exit code %d, want success: %t", name, code, c.change == nil)

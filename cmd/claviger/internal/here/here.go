@@ -122,7 +122,7 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 	set.StringVar(&f.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given")
 	f.image.Register(cmd)
 	set.StringVar(&f.collateral.Dir, "collateral-dir", "", "`directory` for the vendors' collateral; default one in your cache directory")
-	cli.OldSpelling(set, "collateral", "collateral-dir")
+	cli.Renamed(set, "collateral", "collateral-dir")
 	set.BoolVar(&f.collateral.Offline, "offline", false, "use only the collateral in that directory")
 	set.StringVar(&f.collateral.URL, "url", "", "base `URL` of a PCCS, in place of Intel's service")
 	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate of the PCCS or its CA")

@@ -52,20 +52,16 @@ func CommandLine(cmd *cobra.Command) []string {
 		if slices.Contains([]string{"key", "with", "out", "json", "cluster", "sim", "endpoint", "min-epoch", "timeout"}, f.Name) {
 			return
 		}
-		if cli.IsOldSpelling(f) {
-			return // the flag that has replaced it has the values
-		}
-		name := cli.PortableName(f) // the operator who repeats the command may run an earlier release
 		values := []string{f.Value.String()}
 		if list, ok := f.Value.(pflag.SliceValue); ok {
 			values = list.GetSlice()
 		}
 		for _, value := range values {
 			if f.NoOptDefVal == "" {
-				words = append(words, "--"+name, value)
+				words = append(words, "--"+f.Name, value)
 			} else {
 				// The value is optional, as for a Boolean flag. It must follow "=", and is left out if it is the implied one.
-				words = append(words, strings.TrimSuffix("--"+name+"="+value, "="+f.NoOptDefVal))
+				words = append(words, strings.TrimSuffix("--"+f.Name+"="+value, "="+f.NoOptDefVal))
 			}
 		}
 	})

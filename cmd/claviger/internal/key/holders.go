@@ -53,7 +53,7 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 		return admin.Move(args[0], slices.Concat(args[1:], asked), to)
 	})
 	cmd.Flags().Uint64Var(&to.Counter, "key-version", 0, "key `version` with which the data is now encrypted")
-	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
+	cli.Renamed(cmd.Flags(), "counter", "key-version")
 	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
 	cmd.Flags().BoolVar(&allAsked, "all-asked", false, "also move all holders that were refused an earlier version")
 	return cmd

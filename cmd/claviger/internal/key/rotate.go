@@ -51,7 +51,7 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 	cmd.Flags().BoolVar(&changeKeys, "change-keys-unsafe", false, "give an existing version a newer root, although holders use its keys")
 	cmd.Flags().Uint64Var(&version.Generation, "generation", 0, "root `generation` of the new version; by default the cluster chooses")
 	cmd.Flags().Uint64Var(&version.Counter, "key-version", 0, "with --generation: the `version` of a lost rotation that was repeated with the wrong root")
-	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
+	cli.Renamed(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 
@@ -77,7 +77,7 @@ list is complete only after every workload has restarted.`,
 		return admin.Disable(args[0], counter, holders)
 	})
 	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to disable")
-	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
+	cli.Renamed(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 
@@ -123,7 +123,7 @@ Use --gone for a holder that no longer exists.`,
 		return admin.Retire(args[0], counter, gone, loseData)
 	})
 	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to retire")
-	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
+	cli.Renamed(cmd.Flags(), "counter", "key-version")
 	cmd.Flags().StringArrayVar(&gone, "gone", nil,
 		"`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
 	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys even though holders need them: their data is lost")

@@ -114,8 +114,8 @@ func renderPage(cmd *cobra.Command, isSimulatorFlag SimulatorFlag) []byte {
 	return p.Bytes()
 }
 
-// visitDocumented calls visit for each flag that belongs on a man page. It skips hidden flags, which are the old spellings of
-// renamed flags. It also skips --help, which cobra defines only for the command that is running.
+// visitDocumented calls visit for each flag that belongs on a man page. It skips hidden flags, and --help,
+// which cobra defines only for the command that is running.
 func visitDocumented(flags *pflag.FlagSet, visit func(*pflag.Flag)) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if !f.Hidden && f.Name != "help" {

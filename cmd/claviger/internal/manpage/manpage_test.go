@@ -25,7 +25,7 @@ func writePages(t *testing.T) string {
 	}
 	get.Flags().String("policy", "p", "`name` of the policy\n.so other")
 	get.Flags().String("sim", "", "world `file`")
-	get.Flags().String("constraint", "", "earlier spelling")
+	get.Flags().String("constraint", "", "a hidden flag")
 	get.Flags().Lookup("constraint").Hidden = true
 	root := &cobra.Command{Use: "tool", Short: "A tool"}
 	root.AddCommand(get,

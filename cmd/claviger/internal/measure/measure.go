@@ -154,7 +154,7 @@ Exit code 0 means that no register differs.`,
 	set.BoolVar(&f.oldFirmware, "old-firmware", false,
 		"the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
 	set.IntVar(&f.cpus, "vcpus", 1, "`number` of virtual processors (SEV-SNP)")
-	cli.OldSpelling(set, "cpus", "vcpus")
+	cli.Renamed(set, "cpus", "vcpus")
 	set.StringVar(&f.cpu, "cpu", "EPYC-Milan",
 		"`model` of CPU that QEMU emulates (SEV-SNP): "+strings.Join(measure.CPUs(), ", ")+"; for a pod, the default is Kata's "+kataCPU)
 	set.StringVar(&f.hypervisor, "hypervisor", string(measure.QEMU), "`name` of the hypervisor (SEV-SNP): qemu, ec2 or gce")

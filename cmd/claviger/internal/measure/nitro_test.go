@@ -45,7 +45,7 @@ func TestInstanceFromTheImageAlone(t *testing.T) {
 	if other, _, _, _ := runMeasure(t, "--json", image, "--kind=nitro-tpm", "--cmdline=init=/bin/sh"); other.Registers[5].Value == v.Registers[5].Value {
 		t.Error("--cmdline does not change PCR12")
 	}
-	for _, flag := range []string{"--firmware=x", "--old-firmware", "--memory=1", "--evidence=x", "--cpus=2"} {
+	for _, flag := range []string{"--firmware=x", "--old-firmware", "--memory=1", "--evidence=x", "--vcpus=2"} {
 		if _, _, stderr, code := runMeasure(t, image, "--kind=nitro-tpm", flag); code != cli.ExitUsage {
 			t.Errorf("with %s: exit code %d, want a usage error: %s", flag, code, stderr)
 		}

@@ -158,7 +158,7 @@ func (m *mapApp) createBackup(file string) (backupFile, error) {
 func (m *mapApp) handOver(bool) error {
 	wl := m.wl
 	wl.shutDown()
-	_, refused := wl.w.asOperator("cluster", "registers", "--constraint", wl.keyConstraint(), "--name", app.HeirRegister+wl.name, "--accept", wl.w.policy.String())
+	_, refused := wl.w.asOperator("cluster", "registers", "--policy", wl.keyConstraint(), "--name", app.HeirRegister+wl.name, "--accept", wl.w.policy.String())
 	logged := len(wl.logText())
 	if err := m.startInstance(0); err != nil { // a second signature is refused, and that does not matter
 		return errors.Join(err, refused)

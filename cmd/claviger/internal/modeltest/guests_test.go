@@ -163,13 +163,13 @@ func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
 			return err
 		}
 	}
-	args := []string{"key", "public", "--age", "--name", i.wl.name, "--constraint", i.wl.configuredPolicy()}
+	args := []string{"key", "public", "--age", "--name", i.wl.name, "--policy", i.wl.configuredPolicy()}
 	e.version = i.wl.pinnedVersion()
 	if newest {
 		e.version = i.wl.newestVersion()
 	}
 	if newest {
-		args = append(args, "--generation", fmt.Sprint(e.version.Generation), "--counter", fmt.Sprint(e.version.Counter))
+		args = append(args, "--generation", fmt.Sprint(e.version.Generation), "--key-version", fmt.Sprint(e.version.Counter))
 	}
 	recipient, err := i.wl.w.runClaviger(args...)
 	if err != nil {

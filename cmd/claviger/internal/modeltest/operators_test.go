@@ -245,7 +245,7 @@ func (o operators) moveStoresOn() {
 }
 
 func (o operators) setRoot(counter, generation uint64) bool {
-	command := []string{"key", "rotate", policyName, "--counter", fmt.Sprint(counter), "--generation", fmt.Sprint(generation)}
+	command := []string{"key", "rotate", policyName, "--key-version", fmt.Sprint(counter), "--generation", fmt.Sprint(generation)}
 	err := o.asApprover(command...)
 	if unsafe := "--change-keys-unsafe"; err != nil && strings.Contains(err.Error(), unsafe) {
 		err = o.asApprover(append(command, unsafe)...)
@@ -325,7 +325,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 	try := func(generation, counter uint64, reported bool) bool {
 		_, err := o.repairPolicy("--move", fmt.Sprintf("program:%s=%d.%d", key, generation, counter))
 		if err != nil && strings.Contains(err.Error(), "journal") {
-			err = o.asApprover("key", "moved", policyName, "program:"+key, "--generation", fmt.Sprint(generation), "--counter", fmt.Sprint(counter))
+			err = o.asApprover("key", "moved", policyName, "program:"+key, "--generation", fmt.Sprint(generation), "--key-version", fmt.Sprint(counter))
 		}
 		return err == nil && w.opensWith(key, reported)
 	}
@@ -370,7 +370,7 @@ func (o operators) tryGenerations(w refusedWorkload, refusal string) bool {
 }
 
 // acceptCommand matches the command in the error of a store that differs from its confirmed register.
-var acceptCommand = regexp.MustCompile(`claviger (?:policy registers \w+|cluster registers --constraint '([^']*)') --name (\S+) --accept (\w+)`)
+var acceptCommand = regexp.MustCompile(`claviger (?:policy registers \w+|cluster registers --policy '([^']*)') --name (\S+) --accept (\w+)`)
 
 // acceptStore runs the last command that a refusal names.
 func (o operators) acceptStore(refusal string) bool {
@@ -382,7 +382,7 @@ func (o operators) acceptStore(refusal string) bool {
 	if last := found[len(found)-1]; last[1] == "" {
 		err = o.asApprover("policy", "registers", policyName, "--name", last[2], "--accept", last[3])
 	} else {
-		_, err = o.asOperator("cluster", "registers", "--constraint", last[1], "--name", last[2], "--accept", last[3])
+		_, err = o.asOperator("cluster", "registers", "--policy", last[1], "--name", last[2], "--accept", last[3])
 	}
 	if err == nil {
 		o.countEvent(countRemedy + "an accepted store")

@@ -277,7 +277,7 @@ func (wl *workload) signMoved(v api.Version) error {
 	if !wl.usesNewestRoot { // the header of a blob names the root of its version
 		v.Generation = api.FirstGeneration
 	}
-	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--counter", fmt.Sprint(v.Counter)}
+	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--key-version", fmt.Sprint(v.Counter)}
 	for _, h := range wl.w.listHolders() {
 		if !wl.ownsHolder(h) {
 			continue

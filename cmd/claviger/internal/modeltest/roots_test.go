@@ -216,7 +216,7 @@ func TestPublicKeyOfAnUnusedNameIsThatOfItsProgram(t *testing.T) {
 	testtier.Long(t)
 	inWorld(t, "inbox", func(w *world, wl *workload) {
 		w.recoverAll()
-		predicted := must(w.runClaviger("key", "public", "--age", "--name", wl.name, "--constraint", w.constraint))
+		predicted := must(w.runClaviger("key", "public", "--age", "--name", wl.name, "--policy", w.constraint))
 		identities := must(age.ParseIdentities(bytes.NewReader(must(wl.program.(inbox).requestKey("")))))
 		if got := identities[0].(*age.X25519Identity).Recipient().String(); got != strings.TrimSpace(predicted) {
 			failOnError(fmt.Errorf("the program has %s, and 'key public' has printed %s", got, predicted))

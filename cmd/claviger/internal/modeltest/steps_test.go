@@ -58,7 +58,7 @@ var stepKinds = []stepKind{
 	{name: "disk-timer", weight: 6, always: true, after: "write", only: isDisk, ofWorkload: func(wl *workload) bool { return wl.reencryptEntries(false) }},
 	{name: "key-moved-too-early", weight: 1, after: "rotate", ofWorkload: (*workload).signMovedTooEarly},
 	{name: "key-moved-all-asked", weight: 1, always: true, after: "disable", ofAll: func(w *world) bool {
-		return w.asApprover("key", "moved", policyName, "--all-asked", "--counter", fmt.Sprint(w.liveVersions().Counter)) == nil
+		return w.asApprover("key", "moved", policyName, "--all-asked", "--key-version", fmt.Sprint(w.liveVersions().Counter)) == nil
 	}},
 	{name: "disable", weight: 3, then: []string{"restart-and-read"}, after: "rotate", ofCounter: (*world).disableVersion},
 	{name: "enable", weight: 2, always: true, after: "disable", ofAll: func(w *world) bool { return w.asApprover("key", "enable", policyName) == nil }},
@@ -118,7 +118,7 @@ func (w *world) takeStep(s step) bool {
 }
 
 func (w *world) disableVersion(counter uint64) bool {
-	return w.asApprover("key", "disable", policyName, "--counter", fmt.Sprint(counter)) == nil
+	return w.asApprover("key", "disable", policyName, "--key-version", fmt.Sprint(counter)) == nil
 }
 
 // retireUnneeded retires all versions that the inventory shows as free. If there is none, it tries the oldest.
@@ -226,7 +226,7 @@ func (w *world) retireUpTo(counter uint64, gone func(api.PolicyHolder) bool, fla
 		return false
 	}
 	shown, _ := w.adminClient.Versions(w.callContext(), api.VersionsRequest{Constraint: w.constraint, Retire: counter}) // a wrong counter is refused below
-	if err := w.asApprover(append([]string{"key", "retire", policyName, "--counter", fmt.Sprint(counter)}, flags...)...); err != nil {
+	if err := w.asApprover(append([]string{"key", "retire", policyName, "--key-version", fmt.Sprint(counter)}, flags...)...); err != nil {
 		if shown.Retirement != nil && shown.Retirement.Holders > 0 {
 			w.counts[countRefusedRetirement]++
 		}

@@ -245,7 +245,7 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	}
 	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["b"] = l.newVM("b").bootDaemon().addressAt(0) })
 	l.wantOutput(1, "has no management key yet", "cluster logs @production b")
-	l.wantOutput(0, "its log", "report --cluster @production/cluster.json --setup-key @production/setup.key")
+	l.wantOutput(0, "its log", "report --cluster @production/cluster.json --management-key @production/setup.key")
 
 	var out processtest.Log
 	ctx, cancel := context.WithCancel(t.Context())

@@ -111,12 +111,12 @@ func TestReferenceCollateral(t *testing.T) {
 				t.Fatalf("%s: %v: exit code %d: %s", c.ID, args, code, &errs)
 			}
 		}
-		do("collateral", "import", "--base", dir, "--dir", site, "--quote", l["quote"], "--tcb-info", l["tcb_info"],
+		do("collateral", "import", "--base", dir, "--collateral-dir", site, "--quote", l["quote"], "--tcb-info", l["tcb_info"],
 			"--qe-identity", l["qe_identity"], "--pck-crl", l["pck_crl"], "--root-crl", l["root_crl"], "--tcb-chain", l["tcb_chain"])
 		if !bytes.Contains(out.Bytes(), []byte(`"root":"intel","simulated":false`)) {
 			t.Errorf("%s: import prints %s, want Intel's root", c.ID, &out)
 		}
-		do("collateral", "show", "--dir", site)
+		do("collateral", "show", "--collateral-dir", site)
 		do("quote", "verify", "--quote", filepath.Join(dir, l["quote"]), "--collateral-dir", site)
 		var v struct{ Status string }
 		if err := json.Unmarshal(out.Bytes(), &v); err != nil || v.Status != c.Expect.Status {

@@ -92,7 +92,7 @@ func TestErrorOfAStoreWithoutAPolicyHasTheConfirmation(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.loseChanges(true, func() {})
 		constraint := sim.App("new").Constraint()
-		want := "claviger cluster registers --confirm --constraint '" + constraint + "'"
+		want := "claviger cluster registers --confirm --policy '" + constraint + "'"
 		if err := s.readRegister(constraint); err == nil || !strings.HasSuffix(err.Error(), want) {
 			s.t.Errorf("read a register: %v, want the advice %q", err, want)
 		}

@@ -17,7 +17,7 @@ func TestLostPolicyWaitsForAnUncertainDisable(t *testing.T) {
 			s.proposeAndApprove(s.proposeCommand(twoOfThree("new")))
 			leaked = s.mustGetKey("new", 1)
 			s.proposeAndApprove("key rotate acme/shop")
-			s.proposeAndApprove("key disable acme/shop --counter 1")
+			s.proposeAndApprove("key disable acme/shop --key-version 1")
 			if s.requestKey("new", 1) != "" {
 				t.Fatal("the disabled version is still released")
 			}
@@ -125,7 +125,7 @@ func TestLostPolicyWithARetirementReturns(t *testing.T) {
 		s.loseChanges(true, func() {
 			s.proposeAndApprove(s.allowCommand("new"))
 			s.proposeAndApprove("key rotate acme/shop")
-			s.proposeAndApprove("key retire acme/shop --counter 1")
+			s.proposeAndApprove("key retire acme/shop --key-version 1")
 		})
 		s.mustRun("repair acme/shop"+bothKeys, "applied 4 of 4", "disables key versions up to 1", "NOT in force")
 	})
@@ -138,9 +138,9 @@ func TestRepairDoesNotEnableARetiredVersion(t *testing.T) {
 		leaked := s.mustGetKey("new", 1)
 		s.proposeAndApprove("key rotate acme/shop")
 		s.proposeAndApprove("key rotate acme/shop")
-		s.proposeAndApprove("key disable acme/shop --counter 2")
+		s.proposeAndApprove("key disable acme/shop --key-version 2")
 		s.loseChanges(true, func() {
-			s.proposeAndApprove("key retire acme/shop --counter 1 --lose-data-unsafe")
+			s.proposeAndApprove("key retire acme/shop --key-version 1 --lose-data-unsafe")
 			s.proposeAndApprove("key enable acme/shop")
 		})
 		s.runRepair("acme/shop" + bothKeys)
@@ -159,8 +159,8 @@ func TestLostPolicyReturnsWithoutItsRetiredVersion(t *testing.T) {
 			s.proposeAndApprove("key rotate acme/shop")
 			s.proposeAndApprove("key rotate acme/shop")
 			newest = s.mustGetKey("new", 3)
-			s.proposeAndApprove("key disable acme/shop --counter 2")
-			s.proposeAndApprove("key retire acme/shop --counter 1")
+			s.proposeAndApprove("key disable acme/shop --key-version 2")
+			s.proposeAndApprove("key retire acme/shop --key-version 1")
 			s.proposeAndApprove("key enable acme/shop")
 		})
 		if tasks := s.runRepair("acme/shop" + bothKeys).Tasks; len(tasks) > 0 {

@@ -81,8 +81,8 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.loseChanges(true, func() {
 			s.proposeAndApprove("key rotate acme/shop")
-			s.proposeAndApprove("key disable acme/shop --counter 1")
-			s.proposeAndApprove("key retire acme/shop --counter 1")
+			s.proposeAndApprove("key disable acme/shop --key-version 1")
+			s.proposeAndApprove("key retire acme/shop --key-version 1")
 		})
 		s.runRepair("acme/shop" + bothKeys)
 		r := s.runRepair("acme/shop --confirm" + bothKeys)
@@ -107,7 +107,7 @@ func TestJournalAheadBlocksNoRevocation(t *testing.T) {
 		s.expectExit(1, "key rotate acme/shop --json"+bothKeys, "journal_ahead")
 		s.expectExit(1, "policy registers acme/shop --confirm"+bothKeys, "claviger repair acme/shop")
 		s.expectExit(1, "secret put acme/shop/db --file alice.pub"+bothKeys, "claviger repair acme/shop")
-		s.mustRun("key disable acme/shop --counter 1"+bothKeys, "warning")
+		s.mustRun("key disable acme/shop --key-version 1"+bothKeys, "warning")
 		s.mustRun(s.allowCommand("a", "c")+bothKeys, "warning")
 		s.mustRun("repair acme/shop"+bothKeys, "combines")
 		if s.requestKey("a", 2) != "" || s.requestKey("b", 2) != "" || s.requestKey("c", 2) == "" || s.readPolicy().Disabled != 1 {
@@ -154,8 +154,8 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 			s.t.Error("the repeated rotation gives a different key for version 1.2")
 		}
 		s.mustRun("key rotate acme/shop"+bothKeys, "key version 3 is derived from the root of generation 2")
-		s.expectExit(1, "key rotate acme/shop --counter 2 --generation 2"+bothKeys, "named:db", "--change-keys-unsafe")
-		s.mustRun("key rotate acme/shop --counter 2 --generation 2 --change-keys-unsafe"+bothKeys, "named:db", "WARNING")
+		s.expectExit(1, "key rotate acme/shop --key-version 2 --generation 2"+bothKeys, "named:db", "--change-keys-unsafe")
+		s.mustRun("key rotate acme/shop --key-version 2 --generation 2 --change-keys-unsafe"+bothKeys, "named:db", "WARNING")
 		s.expectExit(2, "key disable acme/shop", "--key-version is missing")
 		s.expectExit(2, "key disable acme/shop --version 1"+bothKeys, "with --key-version")
 		s.expectExit(2, "key retire acme/shop --version=1"+bothKeys, "with --key-version")
@@ -247,7 +247,7 @@ func TestMovesAndConflicts(t *testing.T) {
 		s.loseChanges(false, func() {
 			s.proposeAndApprove(s.allowCommand("new"))
 			s.proposeAndApprove("key rotate acme/shop")
-			s.proposeAndApprove("key moved acme/shop program:db --counter 2")
+			s.proposeAndApprove("key moved acme/shop program:db --key-version 2")
 		})
 		conflict := api.HoldRequest{Report: &api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 1}}
 		s.requestHold("old", conflict)

@@ -192,7 +192,7 @@ func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 		s.mustRun("repair acme/shop --confirm" + bothKeys)
 		s.proposeAndApprove("key rotate acme/shop")
 
-		move := "key moved acme/shop " + project + " --counter 2 --generation 1"
+		move := "key moved acme/shop " + project + " --key-version 2 --generation 1"
 		s.expectExit(1, move+bothKeys, "function hosts keep copies")
 		s.expectExit(1, "repair acme/shop --move "+project+"=2"+bothKeys, "function hosts keep copies")
 		s.mustRun(move, "warning: moving a function key")
@@ -229,7 +229,7 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")
-		line := "key public --name inbox --age --counter 2 --constraint " + s.policyConstraint()
+		line := "key public --name inbox --age --key-version 2 --policy " + s.policyConstraint()
 		before := s.mustRun(line)
 		s.loseChanges(false, func() {})
 		if after := s.mustRun(line); after != before {
@@ -245,10 +245,10 @@ func TestRepairDoesNotUndoALaterEnable(t *testing.T) {
 	withoutClosing(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.proposeAndApprove("key rotate acme/shop")
-		s.proposeAndApprove("key disable acme/shop --counter 1")
+		s.proposeAndApprove("key disable acme/shop --key-version 1")
 		s.loseChanges(true, func() {
 			s.proposeAndApprove("key enable acme/shop")
-			s.proposeAndApprove("key disable acme/shop --counter 1")
+			s.proposeAndApprove("key disable acme/shop --key-version 1")
 		})
 		s.mustRun("repair acme/shop --confirm" + bothKeys)
 		s.proposeAndApprove("key enable acme/shop")

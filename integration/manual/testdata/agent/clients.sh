@@ -56,9 +56,9 @@ claviger key rotate acme/shop --key alice
 new=$(vault write -field=ciphertext transit/rewrap/cards ciphertext="$old")
 says '^vault:v2:' echo "$new"
 says 'aGk=' vault write transit/decrypt/cards ciphertext="$old"
-refused 'transit/cards' claviger key retire acme/shop --counter 1 --key alice
+refused 'transit/cards' claviger key retire acme/shop --key-version 1 --key alice
 for key in cards tokens; do says 'min_decryption_version +2' vault write transit/keys/$key/config min_decryption_version=2; done
-claviger key retire acme/shop --counter 1 --key alice
+claviger key retire acme/shop --key-version 1 --key alice
 refused 'too old' vault write transit/decrypt/cards ciphertext="$old"
 echo "PASSED: rotation and retirement"
 
