@@ -157,9 +157,6 @@ var (
 	}
 )
 
-// ErrReport means that the input begins like an Open Enclave report but is malformed.
-var ErrReport = oereport.ErrMalformed
-
 // unwrapReport returns the quote in raw, without the header of an Open Enclave report and without zero padding.
 func unwrapReport(raw []byte) ([]byte, error) {
 	quote, err := oereport.Unwrap(raw)

@@ -297,8 +297,8 @@ func TestReportHeader(t *testing.T) {
 		"local report": append([]byte{1, 0, 0, 0, 1}, good[5:]...), "size": append(append(slices.Clone(good[:15]), 1), good[16:]...),
 	} {
 		quote, err := unwrapReport(bad)
-		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageParse || !errors.Is(err, ErrReport) || quote != nil {
-			t.Errorf("%s: got %v, want ErrReport at the parse stage", name, err)
+		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageParse || !errors.Is(err, oereport.ErrMalformed) || quote != nil {
+			t.Errorf("%s: got %v, want ErrMalformed at the parse stage", name, err)
 		}
 		v, r := w.attestWithToken(api.AttestRequest{Quote: bad, Collateral: ev.Collateral})
 		if v.OK || v.Stage != "parse" || r.Appraisal.Label != ear.LabelUnverified {

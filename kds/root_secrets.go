@@ -17,12 +17,7 @@ var (
 	ErrShares = rootsecrets.ErrShares
 	// ErrWrapped means that wrapped secrets cannot be decrypted.
 	ErrWrapped = rootsecrets.ErrWrapped
-	// ErrRecipient means that a share cannot be encrypted to the given age recipient.
-	ErrRecipient = rootsecrets.ErrRecipient
 )
-
-// MaxRecipient bounds an age recipient, in bytes. Post-quantum recipients have about 2000 bytes.
-const MaxRecipient = rootsecrets.MaxRecipient
 
 // Secrets are the root of each generation and the identity key. Every admitted node keeps them in memory. The first enclave makes
 // them at genesis. They leave an enclave only over an attested channel to an admitted node, or wrapped by WrapSecrets. The zero

@@ -233,7 +233,7 @@ func TestRunningStoreCannotReadHistoryFromDisk(t *testing.T) {
 			t.Errorf("Archive.%s gives %v", m.Name, m.Type)
 		}
 	}
-	known := []string{"ID", "Address", "ClusterID", "Epoch", "Machine", "Dialer", "Archive", "ArchiveKey", "MarkKey", "NoFsyncUnsafe",
+	known := []string{"ID", "Address", "ClusterID", "Epoch", "Machine", "Dialer", "Archive", "ArchiveKey", "MarkKey",
 		"Timeouts", "Compaction", "Logger", "Registerer"}
 	for f := range reflect.TypeFor[Config]().Fields() {
 		if !slices.Contains(known, f.Name) {

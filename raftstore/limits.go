@@ -9,14 +9,6 @@ import (
 const (
 	// MaxEntry bounds one proposed entry.
 	MaxEntry = 256 << 10
-	// LargestSnapshot is the snapshot limit of some earlier builds.
-	//
-	// Deprecated: use SnapshotLimit.
-	LargestSnapshot = 384 << 20
-	// MaxSnapshot is the snapshot limit of still earlier builds.
-	//
-	// Deprecated: use SnapshotLimit.
-	MaxSnapshot = 256 << 20
 	// MaxAddress bounds a member's network address.
 	MaxAddress = 256
 	// MaxServers bounds the servers of a configuration, nonvoters included.

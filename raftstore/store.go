@@ -30,10 +30,6 @@ type Config struct {
 	ArchiveKey secret.Key
 	// MarkKey is optional. It lets a reader without ArchiveKey find the archive's epoch: see MarkedFor.
 	MarkKey secret.Key
-	// NoFsyncUnsafe only causes a warning.
-	//
-	// Deprecated: it has no effect. A store syncs every entry before it acknowledges it.
-	NoFsyncUnsafe bool
 
 	Timeouts   Timeouts
 	Compaction Compaction
@@ -135,9 +131,6 @@ func newStore(cfg Config, seal *sealer) *Store {
 	log := cfg.Logger
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
-	}
-	if cfg.NoFsyncUnsafe {
-		log.Warn("NoFsyncUnsafe has no effect, because every write is synced; remove the option")
 	}
 	s := &Store{
 		cfg:               cfg,

@@ -32,11 +32,6 @@ func ParseOEReport(raw []byte) (quote []byte, err error) {
 	return oereport.Parse(raw)
 }
 
-// AppendOEReport appends the report that holds quote.
-//
-// Deprecated: use oereport.Append.
-func AppendOEReport(b, quote []byte) []byte { return oereport.Append(b, quote) }
-
 // KeyFormat says how report data identifies a public key. Both formats are 32 bytes of SHA-256 followed by 32 zero bytes.
 type KeyFormat string
 

@@ -15,11 +15,6 @@ const (
 	maxHeld = 256 << 20 // approximate bytes of modified pages that one transaction keeps in memory
 )
 
-// MaxStore was the hard limit of stores that had to fit into memory.
-//
-// Deprecated: use MaxData.
-const MaxStore = 256 << 20
-
 // Limits lowers the hard limits for one Map. A field that is zero or above the hard limit selects the hard limit. The
 // limits apply to new changes, not to data that is already stored.
 type Limits struct {

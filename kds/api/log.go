@@ -15,8 +15,6 @@ import (
 const (
 	// MaxLeaves is the maximum number of log leaves in one reply.
 	MaxLeaves = 4096
-	// MaxLogNote is the size limit of a signed head in the software releases that predate [MaxCosignedNote].
-	MaxLogNote = 16 << 10
 	// MaxCosignedNote bounds a signed head of the log with its cosignatures. It is enough for 19 witnesses with ML-DSA-44, or
 	// hundreds with Ed25519.
 	MaxCosignedNote = 64 << 10

@@ -10,7 +10,6 @@ import (
 const (
 	MaxPolicyStatement = 16 << 10 // bytes of a statement's text
 	MaxPolicyBody      = 64 << 10 // JSON body with a statement and its signatures
-	MaxStatesBody      = 96 << 10 // JSON body that also has up to MaxAcceptedStates states of rollback registers; for more, see MaxLongListBody
 	maxSignatures      = 16
 	maxSSHSignature    = 1 << 10
 )

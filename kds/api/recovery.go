@@ -33,11 +33,6 @@ func AcceptSentence(servers, entries bool) string {
 	return ""
 }
 
-// Accept returns AcceptSentence.
-//
-// Deprecated: use AcceptSentence.
-func Accept(servers, entries bool) string { return AcceptSentence(servers, entries) }
-
 // The fates of a server of the old epoch.
 const (
 	FateStopped   = "stopped"   // its final checkpoint was shown

@@ -5,10 +5,6 @@ import (
 	"math"
 )
 
-// RevisionRegisters is the first revision of the API that has rollback registers. Such a register holds the version and digest of
-// a store's data, so that the store can detect a rollback.
-const RevisionRegisters = 5
-
 // Limits of requests about registers.
 const (
 	MaxRegisterSteps   = 256       // in one request

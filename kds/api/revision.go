@@ -36,11 +36,6 @@ import (
 //	20 closed policies, CodeClosed, the statement "reopen", Cluster.Losses, and SecretInfo.Epoch
 func KnownRevision() uint64 { return 20 }
 
-// Revision is the API revision of an earlier release. Its value never changes.
-//
-// Deprecated: use KnownRevision.
-const Revision = 5
-
 // The two sides name their revisions in these headers, in decimal digits. A missing header means 1.
 const (
 	RevisionHeader = revision.Header  // the sender's revision

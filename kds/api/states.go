@@ -11,10 +11,6 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// RevisionStates is the first revision of the API that has lists of accepted states. After a restore from a backup, people sign
-// such a list, so that the stores' rollback registers accept the restored data as the newest.
-const RevisionStates = 9
-
 // Limits of a list of accepted states. An encoded state has at most 80 bytes, and 256 bytes are a margin for the list's own
 // encoding.
 const (

@@ -2,7 +2,7 @@
 // and answers with JSON or RFC 9457 problem documents. Its routes use gorilla/mux. It decides nothing about keys.
 //
 // It runs over attested channels (see [Server], [InFrames] and package ratls), or over EGo's TLS, which has the evidence in the
-// certificate. The client's evidence comes from the connection, never from the request. [Public] lists the endpoints that answer a
+// certificate. The client's evidence comes from the connection, never from the request. Only the routes marked public answer a
 // client without evidence. Every other route refuses such a client before it reads the body. A request reaches the [Service] only
 // if its body is within the limit, is one JSON value without unknown or repeated keys, and passes the bounds of its type.
 //

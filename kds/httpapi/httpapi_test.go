@@ -213,7 +213,7 @@ func TestEvidenceIsRequired(t *testing.T) {
 		closed := 0
 		for _, rt := range routes {
 			w := s.sendRequest(rt.method, rt.path, map[bool]string{true: keyBody}[rt.maxBody > 0], peer)
-			if slices.Contains(Public, rt.methodAndPath()) {
+			if rt.public {
 				if w.Code == http.StatusUnauthorized {
 					t.Errorf("%s: public endpoint %s asks for evidence", name, rt.methodAndPath())
 				}
@@ -486,7 +486,7 @@ func TestOpenAPI(t *testing.T) {
 	}
 	for _, rt := range routes {
 		need := "required"
-		if slices.Contains(Public, rt.methodAndPath()) {
+		if rt.public {
 			need = "none"
 		}
 		if got := doc.Paths[rt.path][strings.ToLower(rt.method)].Evidence; got != need {

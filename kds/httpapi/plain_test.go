@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -62,7 +61,7 @@ func TestPlainIsPublicOnly(t *testing.T) {
 		d.handler.ServeHTTP(w, r)
 		if _, open := plainRouteOf(path); open {
 			served++
-			if !slices.Contains(Public, rt.methodAndPath()) || rt.path == "/v1/keys" || strings.Contains(rt.path, "admin") {
+			if !rt.public || rt.path == "/v1/keys" || strings.Contains(rt.path, "admin") {
 				t.Errorf("%s is open to unauthenticated clients", rt.methodAndPath())
 			}
 			if w.Code != 200 {

@@ -178,20 +178,6 @@ var routes = []route{
 	},
 }
 
-// Public is the whole list of endpoints that answer a client without evidence, in the form "GET /v1/cluster". They reveal no secret.
-// The list is only for reading: changing it has no effect on a handler.
-var Public = publicEndpoints()
-
-func publicEndpoints() []string {
-	var endpoints []string
-	for _, rt := range routes {
-		if rt.public {
-			endpoints = append(endpoints, rt.methodAndPath())
-		}
-	}
-	return endpoints
-}
-
 func (r route) methodAndPath() string { return r.method + " " + r.path }
 
 // allowedMethods returns the route's method, and also HEAD if that method is GET.

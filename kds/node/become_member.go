@@ -97,9 +97,6 @@ func (n *Node) newStore(m *membership, key, markKey secret.Key) (*raftstore.Stor
 	if files, ok := archive.(*file.Archive); ok && n.cfg.Archive == nil {
 		files.OnFull = n.disk.awaitSpace
 	}
-	if n.cfg.NoFsyncUnsafe {
-		n.log.Warn("NoFsyncUnsafe has no effect, because every write is synced; remove the option")
-	}
 	store, err := n.openStore(raftstore.Config{
 		ID:         n.replica.id,
 		Address:    n.listeners.peerAddr,

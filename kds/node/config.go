@@ -99,10 +99,6 @@ type Config struct {
 	// means that the process has no such certificates.
 	Certificates func() []api.CertificateEnd
 
-	// NoFsyncUnsafe only causes a warning.
-	//
-	// Deprecated: it has no effect. A node syncs every entry before it acknowledges it.
-	NoFsyncUnsafe bool
 	// ClassicalClientsUnsafe serves clients that offer no hybrid post-quantum key exchange. Channels between nodes always need one.
 	ClassicalClientsUnsafe bool
 

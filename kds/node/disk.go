@@ -14,10 +14,6 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// LeavesFile is the file, below DataDir, in which software releases up to 0.9 kept the leaves of the transparency log. A node
-// reads it, and removes it when all its leaves are beyond Limits.LeavesBytes. New leaves go into the directory "leaves".
-const LeavesFile = disk.LegacyFile
-
 const diskCheckEvery = time.Second
 
 var errNoSpace = api.NewProblem(api.CodeNoQuorum, "the disk of this node is full, and nothing was released or changed; ask another node")

@@ -129,7 +129,7 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	s.configureGenesis(&cfg)
 	n := s.runNewNode(cfg)
 	s.awaitReady(n)
-	url := "https://" + n.EGoAddr()
+	url := "https://" + n.listeners.ego.Addr().String()
 	byKey, byChannel := s.createPolicy(n, "ego", govern.FreshKey), s.createPolicy(n, "strict", "")
 
 	app := s.egoApp(appImage)

@@ -35,13 +35,6 @@ func NewGenesisFiles(dir string, onWritten func(path string)) *GenesisFiles {
 	return &GenesisFiles{dir: dir, onWritten: onWritten}
 }
 
-// ApproveByFile returns the method Approve of a new GenesisFiles.
-//
-// Deprecated: use NewGenesisFiles.
-func ApproveByFile(dir string, onWritten func(path string)) func(context.Context, *Statement) ([]Approval, error) {
-	return NewGenesisFiles(dir, onWritten).Approve
-}
-
 // Approve writes the statement, which the operators verify and sign elsewhere. It then waits for enough approvals in the
 // same directory. They may come in one file, or in several files one after the other. The host transports the files. It can
 // withhold them but not forge them, because the enclave checks the signatures.

@@ -388,14 +388,6 @@ func (n *Node) PeerAddr() string { return n.listeners.peerAddr }
 // APIAddr is where clients reach this node.
 func (n *Node) APIAddr() string { return n.listeners.apiAddr }
 
-// EGoAddr returns the address of the listener for EGo's helpers. It is empty if the node has no such listener.
-func (n *Node) EGoAddr() string {
-	if n.listeners.ego == nil {
-		return ""
-	}
-	return n.listeners.ego.Addr().String()
-}
-
 // PublicAPI is a handler for a plain HTTP or HTTPS server beside the node. It serves only public, signed data, for clients
 // that cannot speak attested TLS. See httpapi.Plain. It answers 503 until the node is ready.
 func (n *Node) PublicAPI() http.Handler {
@@ -428,6 +420,3 @@ func (n *Node) Pins() (pins Pins, ok bool) {
 	}
 	return m.pins(n.listeners), true
 }
-
-// IsLeader reports whether this node considers itself the leader. The answer may be out of date.
-func (n *Node) IsLeader() bool { return n.replica.isLeader() }

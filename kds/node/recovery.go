@@ -29,8 +29,6 @@ var (
 	ErrShares = recovery.ErrShares
 	// ErrRehearsed is the result of Run after a successful rehearsal.
 	ErrRehearsed = errors.New("node: the recovery was rehearsed")
-	// ErrBelow means that a history is missing entries that the cluster has acknowledged.
-	ErrBelow = recovery.ErrBelow
 )
 
 const (

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
@@ -100,7 +101,7 @@ func TestRecoveryRefuses(t *testing.T) {
 			"an archive below a receipt": {func(r *Recovery) {
 				oldOnly(r)
 				r.Receipts = []string{c.writeTempJSON("receipt.json", c.receipt)}
-			}, ErrBelow, "leaves"},
+			}, recovery.ErrBelow, "leaves"},
 			"a receipt that comes between report and opening": {func(r *Recovery) {
 				oldOnly(r)
 				r.Receipts = []string{late}
@@ -114,18 +115,18 @@ func TestRecoveryRefuses(t *testing.T) {
 					}
 					return approve(ctx, report, refused)
 				}
-			}, ErrBelow, "leaves"},
+			}, recovery.ErrBelow, "leaves"},
 			"a receipt in a directory": {func(r *Recovery) {
 				oldOnly(r)
 				r.Receipts = []string{filepath.Dir(c.writeTempJSON("receipt.json", c.receipt))}
-			}, ErrBelow, "leaves"},
+			}, recovery.ErrBelow, "leaves"},
 			"a final checkpoint in a directory": {func(r *Recovery) {
 				name := c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Epoch = 7 })
 				if err := os.Rename(name, filepath.Join(filepath.Dir(name), "final-x.json")); err != nil {
 					t.Error(err)
 				}
 				r.Finals = []string{filepath.Dir(name)}
-			}, ErrBelow, "epoch 7"},
+			}, recovery.ErrBelow, "epoch 7"},
 			"a receipt that is taken away after the report": {func(r *Recovery) {
 				oldOnly(r)
 				r.Receipts = []string{c.writeTempJSON("receipt.json", c.receipt)}
@@ -136,16 +137,16 @@ func TestRecoveryRefuses(t *testing.T) {
 					}
 					return approve(ctx, report, refused)
 				}
-			}, ErrBelow, "leaves"},
+			}, recovery.ErrBelow, "leaves"},
 			"an archive below a final checkpoint": {func(r *Recovery) {
 				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Applied++ })}
-			}, ErrBelow, "the end of epoch 1"},
+			}, recovery.ErrBelow, "the end of epoch 1"},
 			"another history than a final checkpoint's": {func(r *Recovery) {
 				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 })}
-			}, ErrBelow, "the end of epoch 1"},
+			}, recovery.ErrBelow, "the end of epoch 1"},
 			"a final checkpoint of a later epoch": {func(r *Recovery) {
 				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Epoch = 7 })}
-			}, ErrBelow, "epoch 7"},
+			}, recovery.ErrBelow, "epoch 7"},
 			"a node policy below the last one seen": {func(r *Recovery) { r.MinNodePolicy = 2 }, ErrRecovery, "the operators have seen version 2"},
 			"an epoch that is not above": {func(r *Recovery) {
 				r.Approve = c.approveRaw(func(s *api.RecoveryStatement) { s.Epoch = 1 })

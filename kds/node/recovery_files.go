@@ -50,13 +50,6 @@ func NewRecoveryFiles(dir string, onWritten func(path, next string, refused erro
 	return &RecoveryFiles{dir: dir, onWritten: onWritten, lastRead: map[string]fileVersion{}}, nil
 }
 
-// RecoverByFile is NewRecoveryFiles.
-//
-// Deprecated: use NewRecoveryFiles.
-func RecoverByFile(dir string, onWritten func(path, next string, refused error)) (*RecoveryFiles, error) {
-	return NewRecoveryFiles(dir, onWritten)
-}
-
 // Shares writes the request and waits for shares.
 func (f *RecoveryFiles) Shares(ctx context.Context, r *RecoveryRequest, refused error) ([]SealedShare, error) {
 	return writeAndAwait[[]SealedShare](ctx, f, RecoveryRequestFile, r, RecoverySharesFile, refused)

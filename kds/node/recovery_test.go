@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/bolt"
@@ -229,7 +230,7 @@ func testPlannedStop(t *testing.T) {
 	} {
 		r = l.recoveryFromDisks(dead)
 		r.Finals, r.Approve = []string{l.finalOf(dead[0], change)}, l.approveNewest(nil)
-		if err := l.refusedRecovery("a", r); !errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), say) {
+		if err := l.refusedRecovery("a", r); !errors.Is(err, recovery.ErrBelow) || !strings.Contains(err.Error(), say) {
 			t.Errorf("%s: %v, want ErrBelow with %q", say, err, say)
 		}
 	}

@@ -253,7 +253,7 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 					t.Errorf("the survivor is below a receipt: %+v, want it refused as a source and not stopped", a)
 				}
 			case 2: // the operators give up; the next recovery runs without the receipt
-				if !errors.Is(refused, ErrBelow) || alive.survivorServer.fence.isRaised() {
+				if !errors.Is(refused, recovery.ErrBelow) || alive.survivorServer.fence.isRaised() {
 					t.Errorf("below a receipt: %v, want ErrBelow before the survivor stops", refused)
 				}
 				return nil, errOperator

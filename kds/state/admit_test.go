@@ -151,7 +151,7 @@ func TestMeasurementOfATD(t *testing.T) {
 		t.Errorf("restore the snapshot: %v, want no error and the same view", err)
 	}
 	var form rootsSnapshot
-	if err := api.UnmarshalCanonical(snapshotBytes(t, m), MaxState, &form); err != nil {
+	if err := api.UnmarshalCanonical(snapshotBytes(t, m), maxStateBelowPolicies, &form); err != nil {
 		t.Fatal(err)
 	}
 	form.State.Level--

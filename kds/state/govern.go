@@ -408,14 +408,6 @@ func withoutExpired(proposals []Proposal, now time.Time) []Proposal {
 	})
 }
 
-// Try returns the error for which Apply would reject a statement now, or nil. It changes nothing.
-//
-// Deprecated: use Plan.
-func (m *Machine) Try(e *Govern) error {
-	_, _, err := m.Plan(e)
-	return err
-}
-
 // createPolicy creates a policy. A repeated creation succeeds and changes nothing.
 func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) (any, error) {
 	id := govern.Hash(e.Statement)

@@ -337,9 +337,6 @@ func TestRevocationBetweenCheckAndRelease(t *testing.T) {
 	if got := mustApply(t, m, r); got.(Released).Size != m.View().Log.Size {
 		t.Errorf("released as %+v, want the log's current size", got)
 	}
-	if _, ok := m.Prove(m.View().Log.Size-1, m.View().Log.Size); !ok {
-		t.Error("the leaf cannot be proven")
-	}
 	for day := range uint64(3) {
 		mustApply(t, m, releaseOf(p, day, 1))
 	}

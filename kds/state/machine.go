@@ -246,11 +246,6 @@ type Machine struct {
 // New returns an empty machine, which waits for Genesis or Recover.
 func New() *Machine { return &Machine{knownLevel: highestLevel} }
 
-// NewAt returns the machine of a build with the given highest feature level. That machine knows no later entries.
-//
-// Deprecated: use New. Only tests need the machines of other builds.
-func NewAt(level uint64) *Machine { return &Machine{knownLevel: level} }
-
 // Apply applies the entry at index. It returns the result type of the entry, or an error. The error is a *Rejected, which is the
 // same on every node, or it matches ErrHalted. Apply never panics, and waits only for readers.
 func (m *Machine) Apply(index uint64, entry []byte) (result any) {
@@ -304,10 +299,6 @@ func (m *Machine) updateTail(before frontier, result any) {
 		leaves = batch.leaves
 	}
 	m.tail.addLeaves(after.size, leaves)
-	// If these leaves do not account for the new size, the entry has completed a recovery, which brings a whole log.
-	if after.size != before.size+uint64(len(leaves)) {
-		m.tail.restoredLog = after
-	}
 }
 
 func (m *Machine) haltAt(index uint64, err error) error {

@@ -64,29 +64,6 @@ func (r *proofTree) addLeaves(leaves [][32]byte) bool {
 	return true
 }
 
-// Prove returns the inclusion proof of a leaf, for a log with the given number of leaves. It fails if the log is still smaller. It
-// may fail for an old leaf, and for a leaf from before this process started or from before a recovery.
-//
-// Deprecated: use the proof in the result of the release.
-func (m *Machine) Prove(index, size uint64) (proof [][32]byte, ok bool) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	// Start from a frontier after which all leaves are in the tail. If the restored log is too old for that, use the shortest
-	// prefix of the current peaks that reaches the tail.
-	log := m.data.log
-	start := m.tail.restoredLog
-	for n := 0; start.size < m.tail.firstIndex && n <= len(log.peaks); n++ {
-		start = frontier{size: log.leavesUnderPeaks(n), peaks: log.peaks[:n]}
-	}
-	skip := start.size - m.tail.firstIndex // wraps around to a huge number if no such frontier exists
-	if skip > uint64(len(m.tail.leaves)) {
-		return nil, false
-	}
-	tree := newProofTree(start)
-	tree.addLeaves(m.tail.leaves[skip:])
-	return tree.proveInclusion(index, size)
-}
-
 // proveInclusion returns the audit path of RFC 6962, section 2.1.1.
 func (r *proofTree) proveInclusion(index, size uint64) (proof [][32]byte, ok bool) {
 	if index < r.startSize || index >= size || size > r.size {

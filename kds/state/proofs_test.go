@@ -7,12 +7,11 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// The tail is the newest leaves, which the machine keeps in memory. Wherever it begins, every inclusion proof verifies. A leaf
-// whose whole Merkle peak is in the tail can be proven under every later head.
+// Wherever a proof tree begins, it proves each of its leaves under every later head.
 func TestProofsUnderLaterHeads(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
-	for _, first := range []int{0, 1, 2, 3, 7, 8, 21, 64, 100} { // the index at which the tail begins
+	for _, first := range []int{0, 1, 2, 3, 7, 8, 21, 64, 100} { // the index at which the tree begins
 		var f frontier
 		var leaves, roots [][32]byte
 		add := func() [32]byte {
@@ -24,21 +23,15 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 		for range first {
 			add()
 		}
-		m := &Machine{data: data{log: f}, tail: tail{firstIndex: f.size}}
+		tree := newProofTree(f)
 		for range 70 {
-			before := f
-			add()
-			m.data.log = f
-			m.updateTail(before, nil)
+			tree.addLeaves([][32]byte{add()})
 		}
 		for size := 1; size <= len(leaves); size++ {
 			for index := range size {
-				proof, ok := m.Prove(uint64(index), uint64(size))
-				// The log has first+70 leaves. If first is below 58, that is fewer than 128, so the peaks from leaf 64 on are inside the tail.
-				// Otherwise only those from leaf 128 on are certain to be.
-				peakInTail := first == 0 || (first < 58 && index >= 64) || index >= 128
-				if !ok && peakInTail {
-					t.Fatalf("tail from %d: no proof of leaf %d of %d, want one", first, index, size)
+				proof, ok := tree.proveInclusion(uint64(index), uint64(size))
+				if want := index >= first; ok != want {
+					t.Fatalf("tree from %d: leaf %d of %d is proven: %v, want %v", first, index, size, ok, want)
 				}
 				if !ok {
 					continue
@@ -52,52 +45,24 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 				}
 			}
 		}
-		if _, ok := m.Prove(uint64(first), uint64(len(leaves)+1)); ok {
-			t.Errorf("tail from %d: got a proof for a size beyond the log, want none", first)
+		if _, ok := tree.proveInclusion(uint64(first), uint64(len(leaves)+1)); ok {
+			t.Errorf("tree from %d: got a proof for a size beyond the log, want none", first)
 		}
-		if _, ok := m.Prove(uint64(first)+1, uint64(first)+1); ok {
-			t.Errorf("tail from %d: got a proof for a leaf beyond the given size, want none", first)
+		if _, ok := tree.proveInclusion(uint64(first)+1, uint64(first)+1); ok {
+			t.Errorf("tree from %d: got a proof for a leaf beyond the given size, want none", first)
 		}
 	}
 }
 
-// The tail is bounded. A proof that needs leaves from before it is refused.
-func TestProveRefusesLeavesOlderThanTheTail(t *testing.T) {
+func TestTailIsBounded(t *testing.T) {
 	t.Parallel()
 	m := New()
-	if _, ok := m.Prove(0, 1); ok {
-		t.Error("a proof by a machine that has seen nothing")
-	}
 	for i := range 3 * maxTail {
 		before := m.data.log
 		m.data.log, _ = before.appendAndProve([32]byte{byte(i), byte(i >> 8), byte(i >> 16), 1})
 		m.updateTail(before, nil)
 		if len(m.tail.leaves) > 2*maxTail {
 			t.Fatalf("%d leaves are kept of %d, want at most %d", len(m.tail.leaves), i, 2*maxTail)
-		}
-	}
-	if _, ok := m.Prove(0, m.data.log.size); ok {
-		t.Error("the first leaf is still known")
-	}
-	if _, ok := m.Prove(m.data.log.size-1, m.data.log.size); !ok {
-		t.Error("the newest leaf cannot be proven")
-	}
-}
-
-// A recovery brings a whole log at once. Each later leaf can be proven, wherever the peaks of that log end.
-func TestLeavesAfterARecoveryCanBeProven(t *testing.T) {
-	t.Parallel()
-	m := New()
-	for i := range 5 {
-		m.data.log, _ = m.data.log.appendAndProve([32]byte{byte(i), 1})
-	}
-	m.updateTail(frontier{}, nil)
-	for index := uint64(5); index < 9; index++ {
-		before, leaf := m.data.log, [32]byte{byte(index), 1}
-		m.data.log, _ = before.appendAndProve(leaf)
-		m.updateTail(before, nil)
-		if _, ok := m.Prove(5, index+1); !ok {
-			t.Errorf("leaf 5 of %d cannot be proven", index+1)
 		}
 	}
 }

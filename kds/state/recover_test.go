@@ -292,7 +292,7 @@ func TestRecoveryAttacks(t *testing.T) {
 		"another state": func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, rolledBack) },
 		"a state that fits but for its hash": func(p *recoveryPlan) {
 			var s registersSnapshot
-			rest, err := api.UnmarshalFirst(p.snapshot, MaxState, &s)
+			rest, err := api.UnmarshalFirst(p.snapshot, maxStateBelowPolicies, &s)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -353,7 +353,7 @@ func TestRecoveryAttacks(t *testing.T) {
 	e.Manifest = other.View().Manifest
 	expectRejected(t, "the entry has another manifest", New(), e, ErrRecovery)
 	for name, e := range map[string]*Recover{
-		"level 1": {Level: 1}, "empty": {Level: 2}, "huge": {Level: 2, Statement: []byte{1}, Size: MaxState + 1, SHA256: [32]byte{1}},
+		"level 1": {Level: 1}, "empty": {Level: 2}, "huge": {Level: 2, Statement: []byte{1}, Size: maxStateBelowPolicies + 1, SHA256: [32]byte{1}},
 	} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
 			t.Errorf("%s: %v, want ErrEntry", name, err)
@@ -459,7 +459,7 @@ func TestRestoreOfARecovery(t *testing.T) {
 	m.Apply(1, mustEncode(t, p.recoverEntry()))
 	m.Apply(2, mustEncode(t, p.partEntries(300)[0]))
 	var good snapshot
-	if err := api.UnmarshalCanonical(snapshotBytes(t, m), MaxSnapshot, &good); err != nil {
+	if err := api.UnmarshalCanonical(snapshotBytes(t, m), maxStateBelowPolicies+2*MaxEntry, &good); err != nil {
 		t.Fatal(err)
 	}
 	forged := planRecovery(t, machineWithHistory(t))

@@ -112,10 +112,6 @@ func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 					rt.Fatalf("release %d has left no head: %v", i, err)
 				}
 				checkProof(rt, proofs(r.Index), out.Head, r.Index, leafOf(list[i]))
-				again, ok := many.Prove(r.Index, out.Size)
-				if !ok || !slices.Equal(again, proofs(r.Index)) {
-					rt.Fatalf("the machine proves release %d by %x, want the same proof as the batch's", i, again)
-				}
 			default:
 				rt.Fatalf("single release = %v, want Released or Rejected", want)
 			}

@@ -88,7 +88,7 @@ func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	expectRejected(t, "below its level", m, rootsEntry(1, 1), ErrLevel)
 	old := snapshotBytes(t, m)
 	var form snapshot
-	if err := api.UnmarshalCanonical(old, MaxState, &form); err != nil || form.Label != snapshotLabel {
+	if err := api.UnmarshalCanonical(old, maxStateBelowPolicies, &form); err != nil || form.Label != snapshotLabel {
 		t.Fatalf("decode the snapshot: %v, want the older format", err)
 	}
 	before := buildAt(LevelRoots - 1)

@@ -13,8 +13,8 @@ import (
 // Size limits of snapshots, in bytes. Feature levels have added sections to the snapshot, so each limit is the limit of the
 // levels before it plus the new sections.
 const (
-	// maxStateBelowRegisters adds the policies and the teams to MaxState. A team counts as 1 KiB, plus 1 KiB for each key.
-	maxStateBelowRegisters = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10
+	// maxStateBelowRegisters adds the policies and the teams to maxStateBelowPolicies. A team counts as 1 KiB, plus 1 KiB for each key.
+	maxStateBelowRegisters = maxStateBelowPolicies + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10
 	// maxStateBelowLongLists adds the reserve for policies, the registers, and a margin of 1 KiB.
 	maxStateBelowLongLists = maxStateBelowRegisters + reservedPolicyBytes + maxRegisterBytes + 1<<10
 	// maxStateBelowMoves adds one partial list; see listsThatFitSnapshot.
@@ -38,11 +38,11 @@ const (
 func maxStateSizeAt(level uint64) uint64 {
 	switch {
 	case level < LevelPolicies:
-		return MaxState
+		return maxStateBelowPolicies
 	case level < LevelRegisters:
 		return maxStateBelowRegisters
 	case level < LevelKeptRoom:
-		return LargestState
+		return maxStateBelowKeptRoom
 	case level < LevelLongLists:
 		return maxStateBelowLongLists
 	case level < LevelMoves:
@@ -59,19 +59,11 @@ func maxStateSizeAt(level uint64) uint64 {
 
 // Size limits at earlier feature levels, in bytes.
 const (
-	// LargestState bounds a snapshot below LevelKeptRoom. Unlike maxStateBelowLongLists, it includes neither the reserve for
+	// maxStateBelowKeptRoom bounds a snapshot below LevelKeptRoom. Unlike maxStateBelowLongLists, it includes neither the reserve for
 	// policies, nor the half by which registers and removed names can exceed their limits (see maxTotalRegisters).
-	//
-	// Deprecated: use SnapshotLimit.
-	LargestState = maxStateBelowLongLists - reservedPolicyBytes - MaxRegisters/2*registerRowBytes - MaxRemovedRegisters/2*tombstoneBytes
-	// Deprecated: see LargestState.
-	LargestSnapshot = LargestState + 2*MaxEntry
-	// MaxState bounds a snapshot below LevelPolicies.
-	//
-	// Deprecated: see LargestState.
-	MaxState = (MaxCollateralSets + 16) * (api.MaxCollateral + 512)
-	// Deprecated: see LargestState.
-	MaxSnapshot = MaxState + 2*MaxEntry
+	maxStateBelowKeptRoom = maxStateBelowLongLists - reservedPolicyBytes - MaxRegisters/2*registerRowBytes - MaxRemovedRegisters/2*tombstoneBytes
+	// maxStateBelowPolicies bounds a snapshot below LevelPolicies.
+	maxStateBelowPolicies = (MaxCollateralSets + 16) * (api.MaxCollateral + 512)
 )
 
 // SnapshotLimit returns the size in bytes up to which this build writes and restores snapshots.
@@ -321,7 +313,7 @@ func (m *Machine) Restore(r io.Reader) error {
 	}
 	m.data = *d
 	m.signedChanges++
-	m.tail = tail{firstIndex: d.log.size, restoredLog: d.log}
+	m.tail = tail{firstIndex: d.log.size}
 	return nil
 }
 

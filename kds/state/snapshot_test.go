@@ -47,7 +47,7 @@ func TestRestoreRefusals(t *testing.T) {
 	// the format of an earlier feature level.
 	whole := func(f func(*governedSnapshot) any) []byte {
 		var s registersSnapshot
-		rest, err := api.UnmarshalFirst(good, MaxSnapshot, &s)
+		rest, err := api.UnmarshalFirst(good, maxStateBelowPolicies+2*MaxEntry, &s)
 		if err != nil {
 			t.Fatal(err)
 		}

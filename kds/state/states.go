@@ -81,14 +81,6 @@ func (a *attachments) checkBelongTo(body api.AdminBody) error {
 	return nil
 }
 
-// Try returns the error for which Apply would reject the statement now, or nil. It changes nothing.
-//
-// Deprecated: use Machine.Plan.
-func (e *GovernStates) Try(m *Machine) error {
-	_, _, err := m.Plan(e)
-	return err
-}
-
 // listHash returns the hash of the list that the statement accepts. It is zero for other statements.
 func (e *GovernStates) listHash() (hash [32]byte) {
 	if s, err := govern.Parse(e.Govern.Statement); err == nil && s.AcceptsMany() {

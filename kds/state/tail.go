@@ -10,8 +10,6 @@ const maxTail = 1 << 13
 type tail struct {
 	firstIndex uint64
 	leaves     [][32]byte
-
-	restoredLog frontier // the log of the snapshot or the recovery, for Prove
 }
 
 // addLeaves appends the newest leaves of the log, whose size with these leaves is given. If there is a gap before these

@@ -127,9 +127,6 @@ func (a *Archive) retryWhileFull(bytes int, write func() error) error {
 	}
 }
 
-// SyncDir makes new names in a directory durable, where the system can do that.
-func SyncDir(dir string) error { return durable.SyncDir(dir) }
-
 // fail makes the archive fail permanently, and returns its first error.
 func (a *Archive) fail(err error) error {
 	if a.err == nil {
