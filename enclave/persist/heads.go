@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/internal/batch"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // Heads gives many stores in a Table rollback protection with a single register. It records the newest version of each
@@ -221,7 +222,7 @@ func (h *Heads) commitSteps(ctx context.Context, steps []headStep) ([]error, err
 				}
 			}
 		case errors.Is(err, errLostRace) && try < maxTries:
-			if err := h.store.table().backOff(ctx, try); err != nil {
+			if err := pause.Backoff(ctx, try); err != nil {
 				return nil, err
 			}
 		default:

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // tableBackend keeps a store in a Table that other hosts write to as well. The first commit of a version wins, and the
@@ -51,19 +51,6 @@ const (
 // isContended reports whether this host has recently lost a commit race.
 func (p *tableBackend) isContended() bool {
 	return time.Since(time.Unix(0, p.lostRaceAt.Load())) < contentionWindow
-}
-
-// backOff waits before a retry, with exponential backoff and jitter.
-func (p *tableBackend) backOff(ctx context.Context, try int) error {
-	maxDelay := min(time.Millisecond<<min(try, 6), 50*time.Millisecond)
-	timer := time.NewTimer(rand.N(maxDelay))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // tablePages reads the pages of one version from the Table.
@@ -360,7 +347,7 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, lastSeen *version, w
 
 		// 3. If the version is pending, its host is probably about to confirm it. Wait for that during the first rounds.
 		if p.register != nil && round < confirmAfterRounds && v.compareToRegister(regVersion, regDigest) == versionPending {
-			if err := p.backOff(ctx, round); err != nil {
+			if err := pause.Backoff(ctx, round); err != nil {
 				return nil, err
 			}
 			continue

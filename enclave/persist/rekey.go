@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // rekeyStepPages is the approximate number of pages that one transaction of Rekey writes. Other writers wait for at
@@ -39,7 +40,7 @@ func (m *Map) Rekey(ctx context.Context) error {
 			// A shorter step is less likely to lose again.
 			tries++
 			pass.budget = max(pass.budget/2, 1)
-			if err := m.table().backOff(ctx, tries); err != nil {
+			if err := pause.Backoff(ctx, tries); err != nil {
 				return err
 			}
 		default:

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // Tx is one transaction. It is not safe for concurrent use. A transaction from View or Update ends when the callback
@@ -80,7 +81,7 @@ func (m *Map) Update(ctx context.Context, fn func(*Tx) error) error {
 		if m.table() == nil || !errors.Is(err, errLostRace) || try >= maxTries {
 			return err
 		}
-		if err := m.table().backOff(ctx, try); err != nil {
+		if err := pause.Backoff(ctx, try); err != nil {
 			return err
 		}
 	}
