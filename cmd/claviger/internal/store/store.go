@@ -14,6 +14,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/docker/go-units"
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -205,8 +206,9 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 	return s.Print(st, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("entries", "%d", st.Entries)
-		table.Add("size", "%s, with the overhead of each entry", formatBytes(st.Bytes))
-		table.Add("file", "%s, of which %s are in use", formatBytes(st.FileBytes), formatBytes(st.UsedBytes))
+		table.Add("size", "%s, with the overhead of each entry", units.BytesSize(float64(st.Bytes)))
+		table.Add("file", "%s, of which %s are in use",
+			units.BytesSize(float64(st.FileBytes)), units.BytesSize(float64(st.UsedBytes)))
 		table.Add("version", "%d", st.Version)
 		register := "none: the store has no rollback protection"
 		if st.Registered > 0 {
@@ -215,21 +217,6 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 		table.Add("register", "%s", register)
 		table.Add("digest", "%s", st.Digest)
 	})
-}
-
-// formatBytes formats a size with the largest binary unit that fits, as in "1.5 MiB".
-func formatBytes(n int64) string {
-	const prefixes = "KMGT"
-	size := float64(n)
-	exponent := 0 // the unit is 1024 to this power; prefixes begins with the exponent 1
-	for size >= 1024 && exponent < len(prefixes) {
-		size /= 1024
-		exponent++
-	}
-	if exponent == 0 {
-		return fmt.Sprintf("%d bytes", n)
-	}
-	return fmt.Sprintf("%.1f %ciB", size, prefixes[exponent-1])
 }
 
 func storeCheckCommand(s *cli.Streams) *cobra.Command {
@@ -245,7 +232,8 @@ func storeCheckCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			return s.Print(stats, func(w io.Writer) {
-				fmt.Fprintf(w, "intact: %d entries, %s in %s\n", stats.Entries, formatBytes(stats.Bytes), time.Since(start).Round(time.Millisecond))
+				fmt.Fprintf(w, "intact: %d entries, %s in %s\n", stats.Entries,
+					units.BytesSize(float64(stats.Bytes)), time.Since(start).Round(time.Millisecond))
 			})
 		})
 }
