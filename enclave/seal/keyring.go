@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/internal/lifecycle/keyroot"
 	"github.com/claviger/claviger/kds/api"
@@ -22,23 +23,17 @@ type keyring struct {
 	name        string
 	ttl         time.Duration
 	clock       func() time.Time
+	fetchLocks  keyedlock.Set[api.KeyRequest]
 
-	mu         sync.Mutex // guards the following fields
-	cached     map[api.KeyRequest]cachedKey
-	fetchLocks map[api.KeyRequest]*fetchLock
-	closed     bool
+	mu     sync.Mutex // guards the following fields
+	cached map[api.KeyRequest]cachedKey
+	closed bool
 }
 
 // cachedKey is an entry of the cache.
 type cachedKey struct {
 	key       *blobkey.Key
 	expiresAt time.Time
-}
-
-// fetchLock serializes the requests for one key. It exists only while a goroutine holds it or waits for it.
-type fetchLock struct {
-	held  chan struct{}
-	users int // guarded by keyring.mu
 }
 
 func newKeyring(cfg *Config, constraints []string, name string) *keyring {
@@ -49,7 +44,6 @@ func newKeyring(cfg *Config, constraints []string, name string) *keyring {
 		ttl:         cfg.Keep,
 		clock:       cfg.Clock,
 		cached:      map[api.KeyRequest]cachedKey{},
-		fetchLocks:  map[api.KeyRequest]*fetchLock{},
 	}
 	if k.ttl <= 0 {
 		k.ttl = DefaultKeep
@@ -80,7 +74,7 @@ func (k *keyring) get(ctx context.Context, constraint string, v api.Version) (*b
 	if key, err := k.findCached(req); err != nil || key != nil {
 		return key, err
 	}
-	unlock, err := k.lockFetch(ctx, req)
+	unlock, err := k.fetchLocks.Lock(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -104,37 +98,6 @@ func (k *keyring) fetch(ctx context.Context, req api.KeyRequest) (secret.Key, ap
 		return keyroot.ForNewData(ctx, k.source, req)
 	}
 	return k.source.Key(ctx, req)
-}
-
-// lockFetch acquires the lock for requesting a key from the cluster.
-func (k *keyring) lockFetch(ctx context.Context, req api.KeyRequest) (unlock func(), err error) {
-	k.mu.Lock()
-	lock := k.fetchLocks[req]
-	if lock == nil {
-		lock = &fetchLock{held: make(chan struct{}, 1)}
-		k.fetchLocks[req] = lock
-	}
-	lock.users++
-	k.mu.Unlock()
-
-	removeUser := func() {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		lock.users--
-		if lock.users == 0 {
-			delete(k.fetchLocks, req)
-		}
-	}
-	select {
-	case lock.held <- struct{}{}:
-		return func() {
-			<-lock.held
-			removeUser()
-		}, nil
-	case <-ctx.Done():
-		removeUser()
-		return nil, ctx.Err()
-	}
 }
 
 // findCached returns a cached key, or nil if it is missing or has expired.

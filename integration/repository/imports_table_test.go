@@ -28,7 +28,7 @@ var ground = []string{
 	"internal/await", "internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
-	"internal/keyupdate", "internal/padded",
+	"internal/keyedlock", "internal/keyupdate", "internal/padded",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -98,6 +98,7 @@ var importTable = map[string]rule{
 	"internal/monotonic":             {},
 	"internal/padded":                {},
 	"internal/pause":                 {},
+	"internal/keyedlock":             {},
 	"internal/await":                 {},
 	"internal/redact":                {},
 	"internal/register":              {pure: true},

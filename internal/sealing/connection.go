@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
@@ -59,7 +60,10 @@ func (c *Connection) Keys(name string) (_ *Keys, err error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	k := &Keys{name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy), positions: &positions{}, updates: &turns{}}
+	k := &Keys{
+		name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy),
+		positions: &positions{}, updates: &keyedlock.Set[string]{},
+	}
 	k.ring, err = blobs.New(blobs.Config{
 		Cluster:          c.Cluster,
 		Keys:             k.policyKeys,

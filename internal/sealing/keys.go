@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -24,7 +25,7 @@ type Keys struct {
 	policyKeys *workloadkeys.Keys
 	ring       *blobs.Ring
 	positions  *positions
-	updates    *turns // of states
+	updates    *keyedlock.Set[string] // of states
 	closed     atomic.Bool
 	ownsConn   bool // Close also closes the place and the client
 }

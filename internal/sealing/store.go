@@ -49,7 +49,7 @@ func (k *Keys) loadState(ctx context.Context, name string, store Store) (blob, d
 
 // UpdateState implements claviger.Keys.UpdateState.
 func (k *Keys) UpdateState(ctx context.Context, name string, store Store, change func([]byte) ([]byte, error)) ([]byte, error) {
-	release, err := k.updates.await(ctx, name)
+	release, err := k.updates.Lock(ctx, name)
 	if err != nil {
 		return nil, k.conn.explainError(ctx, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/attested"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox/wire"
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -61,12 +62,12 @@ const (
 type Client struct {
 	cfg Config
 
-	pollLock      chan struct{} // allows one poll for posts at a time
-	recipientLock chan struct{} // allows one update of recipient at a time
+	pollLock      chan struct{}         // allows one poll for posts at a time
+	recipientLock chan struct{}         // allows one update of recipient at a time
+	topicLocks    keyedlock.Set[string] // each allows one letter at a time on its topic
 
 	mu           sync.Mutex // guards the following fields
 	state        *state
-	topicLocks   map[string]*topicLock  // each allows one letter at a time on its topic
 	inbox        []*Post                // posts that have arrived, and were not returned to a caller yet
 	lastReceived uint64                 // the number up to which all posts have arrived
 	activeCalls  map[mail.LetterID]bool // the letters whose answer a Call is waiting for
@@ -114,7 +115,6 @@ func New(cfg Config) (*Client, error) {
 		pollLock:      make(chan struct{}, 1),
 		recipientLock: make(chan struct{}, 1),
 		state:         s,
-		topicLocks:    map[string]*topicLock{},
 		lastReceived:  s.Post.Number,
 		activeCalls:   map[mail.LetterID]bool{},
 		postsChanged:  make(chan struct{}),

@@ -200,7 +200,7 @@ func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, 
 // send delivers the next letter on a topic. If isCall is set, the letter's answer is reserved for Call. If the enclave has forgotten
 // this sender after a long idle time, send restarts the numbering and tries again.
 func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver delivery) (none mail.LetterID, _ error) {
-	unlock, err := c.lockTopic(ctx, topic)
+	unlock, err := c.topicLocks.Lock(ctx, topic)
 	if err != nil {
 		return none, err
 	}
@@ -330,43 +330,6 @@ func (c *Client) resetPostsIfForgotten(reply *wire.Reply) (bool, error) {
 	return true, c.restartPostsAt(postMark{})
 }
 
-// lockTopic acquires the lock that allows one letter at a time on a topic.
-func (c *Client) lockTopic(ctx context.Context, topic string) (unlock func(), err error) {
-	c.mu.Lock()
-	lock := c.topicLocks[topic]
-	if lock == nil {
-		lock = &topicLock{held: make(chan struct{}, 1)}
-		c.topicLocks[topic] = lock
-	}
-	lock.users++
-	c.mu.Unlock()
-
-	removeUser := func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		lock.users--
-		if lock.users == 0 {
-			delete(c.topicLocks, topic)
-		}
-	}
-	select {
-	case lock.held <- struct{}{}:
-		return func() {
-			<-lock.held
-			removeUser()
-		}, nil
-	case <-ctx.Done():
-		removeUser()
-		return nil, ctx.Err()
-	}
-}
-
-// topicLock exists only while a goroutine holds it or waits for it.
-type topicLock struct {
-	held  chan struct{}
-	users int // guarded by Client.mu
-}
-
 // saveLastLetter saves the record of the last letter on a topic. The zero record removes the topic. It also stops expecting answers to
 // any refused letters that the caller names.
 func (c *Client) saveLastLetter(topic string, last letterRecord, refused ...id) error {
@@ -442,7 +405,7 @@ func sequenceError(topic string, local letterRecord, reply *wire.Reply) error {
 // restart. If the result is false, the letter will never be accepted, so it is safe to send the same contents again. If the enclave cannot
 // guarantee that, the error matches ErrUnknown.
 func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
-	unlock, err := c.lockTopic(ctx, topic)
+	unlock, err := c.topicLocks.Lock(ctx, topic)
 	if err != nil {
 		return false, err
 	}
@@ -514,7 +477,7 @@ func (c *Client) Resume(ctx context.Context, topics ...string) error {
 
 // resumeTopic replaces the client's record of the last letter on a topic with the enclave's.
 func (c *Client) resumeTopic(ctx context.Context, topic string) error {
-	unlock, err := c.lockTopic(ctx, topic)
+	unlock, err := c.topicLocks.Lock(ctx, topic)
 	if err != nil {
 		return err
 	}
