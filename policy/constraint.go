@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/cache"
+	"github.com/claviger/claviger/internal/period"
 )
 
 // MaxConstraint is the maximum size of a constraint's text in bytes. It applies to the text as written, and to its
@@ -124,8 +125,8 @@ func (c Constraint) Grace() time.Duration {
 	}
 	for _, token := range strings.Fields(c.canonical) {
 		if value, ok := strings.CutPrefix(token, graceToken+":"); ok {
-			if p, err := parsePeriod(value); err == nil {
-				return time.Duration(p.days) * 24 * time.Hour
+			if p, err := period.Parse(value); err == nil {
+				return time.Duration(p.Days) * 24 * time.Hour
 			}
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/claviger/claviger/internal/period"
 )
 
 var (
@@ -252,7 +254,10 @@ func genTokens(rt *rapid.T) []string {
 	sec := rapid.SampledFrom([]Security{Secure, Stale, Insecure}).Draw(rt, "sec")
 	tokens = append(tokens, "SEC:"+string(sec))
 	if maybe("expire") {
-		p := period{rapid.IntRange(0, maxPeriodMonths).Draw(rt, "months"), rapid.IntRange(1, maxPeriodDays).Draw(rt, "days")}
+		p := period.Period{
+			Months: rapid.IntRange(0, period.MaxMonths).Draw(rt, "months"),
+			Days:   rapid.IntRange(1, period.MaxDays).Draw(rt, "days"),
+		}
 		tokens = append(tokens, "EXPIRE:"+p.String())
 	}
 	if maybe("evaluation") {
@@ -355,11 +360,11 @@ func TestErrorsCutBetweenCharacters(t *testing.T) {
 }
 
 func TestPeriodErrorNamesBothLimits(t *testing.T) {
-	if _, err := parsePeriod("P100Y36525D"); err != nil {
+	if _, err := period.Parse("P100Y36525D"); err != nil {
 		t.Errorf("the longest period: got %v, want success", err)
 	}
 	for text, limit := range map[string]string{"P100Y1M": "1200 months", "P1W36519D": "36525 days"} {
-		if _, err := parsePeriod(text); err == nil || !strings.Contains(err.Error(), limit) {
+		if _, err := period.Parse(text); err == nil || !strings.Contains(err.Error(), limit) {
 			t.Errorf("%s: %v, want the limit of %s", text, err, limit)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/period"
 )
 
 // Security is the value of the SEC token: the minimum security level of the platforms that a constraint accepts.
@@ -40,7 +41,7 @@ type clauses struct {
 	aws                 *awsKind          // nil unless fields has tokens for AWS
 	firmwareOnly        bool
 	sec                 Security
-	expire              *period
+	expire              *period.Period
 	evaluation          *uint32  // minimum TCB evaluation data number
 	advisories          []string // the only advisories that may affect a platform that is not UpToDate; nil accepts all
 	grace               int      // in days; it has an effect only in a node policy, see Constraint.Grace
@@ -204,7 +205,7 @@ func (c *clauses) setToken(key, value string) *ParseError {
 			return newParseError(key, ErrValue, "use SECURE, STALE or INSECURE in capitals")
 		}
 	case "EXPIRE":
-		p, err := parsePeriod(value)
+		p, err := period.Parse(value)
 		if err != nil {
 			return newParseError(key, ErrValue, "%v", err)
 		}
@@ -218,11 +219,11 @@ func (c *clauses) setToken(key, value string) *ParseError {
 	case advisoryToken:
 		return c.addAdvisory(value)
 	case graceToken:
-		p, err := parsePeriod(value)
-		if err != nil || p.months > 0 || p.days > maxGrace {
+		p, err := period.Parse(value)
+		if err != nil || p.Months > 0 || p.Days > maxGrace {
 			return newParseError(key, ErrValue, "use days or weeks, as in P14D, up to P%dD", maxGrace)
 		}
-		c.grace = p.days
+		c.grace = p.Days
 	default: // one of the tokens in fieldSizes
 		raw, perr := parseHex(key, value, fieldSizes[key])
 		if perr != nil {
@@ -355,7 +356,7 @@ func (c *clauses) canonicalValues(key string) []string {
 		if c.grace == 0 {
 			return nil
 		}
-		return []string{period{days: c.grace}.String()}
+		return []string{period.Period{Days: c.grace}.String()}
 	default:
 		if raw, ok := c.fields[key]; ok {
 			list = [][]byte{raw}

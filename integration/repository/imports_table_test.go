@@ -28,7 +28,7 @@ var ground = []string{
 	"internal/await", "internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
-	"internal/keyedlock", "internal/keyupdate", "internal/padded",
+	"internal/keyedlock", "internal/keyupdate", "internal/padded", "internal/period",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -82,6 +82,7 @@ var importTable = map[string]rule{
 	"internal/handover":              {pure: true, may: []string{"internal/canonical"}},
 	"internal/remedy":                {pure: true},
 	"internal/textfile":              {pure: true},
+	"internal/period":                {pure: true},
 	"cmd/claviger/internal/dotenv":   {may: []string{"internal/textfile"}},
 	"internal/statefile":             {pure: true},
 	"kds/api/releasedtest":           {},

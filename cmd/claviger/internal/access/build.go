@@ -4,13 +4,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/internal/period"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -77,9 +77,8 @@ func (b *build) addCondition(name string, value any) {
 			b.pins[name] = fmt.Sprint(value)
 		}
 	case string:
-		if name == "max_age" {
-			months, days := parsePeriod(value)
-			b.floors[name] = -(3044*months + 100*days) // an average month has 30.44 days
+		if age, err := period.Parse(value); name == "max_age" && err == nil {
+			b.floors[name] = -(3044*age.Months + 100*age.Days) // an average month has 30.44 days
 		} else if value != "" {
 			b.pins[name] = value
 		}
@@ -97,17 +96,6 @@ func (b *build) addFirmwareFloors(item string) {
 		}
 		b.floors["min_tcb "+product+" "+component] = version
 	}
-}
-
-var periodPart = regexp.MustCompile(`(\d+)([YMWD])`)
-
-// parsePeriod reads a period of a valid document, such as P1Y6M.
-func parsePeriod(text string) (months, days int) {
-	counts := map[string]int{}
-	for _, part := range periodPart.FindAllStringSubmatch(text, -1) {
-		counts[part[2]], _ = strconv.Atoi(part[1])
-	}
-	return 12*counts["Y"] + counts["M"], 7*counts["W"] + counts["D"]
 }
 
 func (b *build) covers(other *build) bool {

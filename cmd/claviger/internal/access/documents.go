@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/internal/period"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -53,8 +54,8 @@ func canonicalEntry(entry govern.Alternative) string {
 		tcb := *entry.TCB
 		tcb.Accept = sorted(tcb.Accept)
 		tcb.Advisories = sorted(tcb.Advisories)
-		if periodPart.MatchString(tcb.MaxAge) {
-			tcb.MaxAge = fmt.Sprint(parsePeriod(tcb.MaxAge))
+		if age, err := period.Parse(tcb.MaxAge); err == nil {
+			tcb.MaxAge = age.String()
 		}
 		entry.TCB = &tcb
 	}
