@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/claviger/claviger/internal/textfile"
@@ -21,7 +22,7 @@ func decodeBinaryOrText(raw []byte, contentName string, isBinary func([]byte) bo
 	}
 	plain, err := readText(raw)
 	if errors.Is(err, textfile.ErrText) {
-		return nil, formatError("neither a binary %s nor text", contentName)
+		return nil, fmt.Errorf("neither a binary %s nor text (%w)", contentName, err)
 	}
 	if err != nil {
 		return nil, err

@@ -72,8 +72,8 @@ func savedText(text string) map[string][]byte {
 	return map[string][]byte{
 		"as it is": []byte(text), "a final line end": []byte(text + "\n"), "a final CRLF": []byte(text + "\r\n"), "blank lines around": []byte("\n\n" + text + "\n \n"),
 		"a byte-order mark": []byte("\ufeff" + text), "UTF-16": inUTF16(text + "\r\n"), "a final NUL": []byte(text + "\x00"),
-		"UTF-16 without a mark": inUTF16(text)[2:], "UTF-16 that begins with a tab": inUTF16("\t" + text)[2:],
-		"Markdown": []byte("```json\n" + text + "\n```\n"),
+		"UTF-16 that begins with a tab": inUTF16("\t" + text),
+		"Markdown":                      []byte("```json\n" + text + "\n```\n"),
 	}
 }
 

@@ -36,15 +36,13 @@ func readText(raw []byte) ([]byte, error) {
 	if err := checkSize(raw); err != nil {
 		return nil, err
 	}
-	plain, err := textfile.Text(raw)
+	// The result need not be UTF-8. The content that this package reads is ASCII, and the text around it can be in a legacy code page.
+	plain, err := textfile.Decode(raw)
 	if err != nil {
-		// Trailing NULs may be the cause. They are removed only now, because UTF-16 text ends in a NUL that must stay.
-		plain, err = textfile.Text(bytes.TrimRight(raw, blankBytes))
+		return nil, formatError("%w", err)
 	}
-	if errors.Is(err, textfile.ErrEncoding) {
-		// The content that this package reads is ASCII. Only the text around it, such as names, can be in a legacy code page.
-		plain = raw
-	} else if err != nil {
+	plain, err = textfile.Normalize(bytes.TrimRight(plain, blankBytes))
+	if err != nil {
 		return nil, formatError("%w", err)
 	}
 	plain = bytes.Trim(plain, blankBytes)

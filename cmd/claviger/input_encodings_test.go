@@ -65,7 +65,7 @@ func wrapLines(text string, width int) []byte {
 
 // These are lists of keys of savers, each followed by a comma.
 const (
-	textForms   = "byte-order mark, UTF-16, UTF-16BE, UTF-16 without mark, line ends of Windows, a final newline, no final newline, "
+	textForms   = "byte-order mark, UTF-16, UTF-16BE, line ends of Windows, a final newline, no final newline, "
 	jsonForms   = textForms + "indented, indented by tabs, "
 	bytesAsText = "hexadecimal, hexadecimal, capital, Base64, Base64 in lines, "
 )
@@ -145,6 +145,8 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 				}
 			case code == 0 && out != want:
 				t.Errorf("%s, %s: read as something else:\n%s", f.name, how, out)
+			case how == "UTF-16 without mark" && strings.Contains(f.takes, textForms) && !strings.Contains(errs, "byte-order mark"):
+				t.Errorf("%s, %s: exit code %d, and the cause is not named: %s", f.name, how, code, errs)
 			case strings.HasPrefix(how, "indented") && !strings.Contains(errs, "white space"): // a signature covers it
 				t.Errorf("%s, %s: exit code %d, and the cause is not named: %s", f.name, how, code, errs)
 			}

@@ -4,37 +4,82 @@ package textfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
-	"slices"
-	"unicode/utf16"
+	"fmt"
+	"io"
 	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 var (
 	// ErrText means that a file is not text, or ends in the middle of a character.
-	ErrText = errors.New("not text in UTF-8 or UTF-16")
+	ErrText = errors.New("not text")
 	// ErrEncoding means that a file is text in a code page such as Windows-1252. The code page cannot be detected, and guessing it could
 	// corrupt names in the file.
 	ErrEncoding = errors.New("not encoded as UTF-8; save it as UTF-8")
+
+	errZeros   = fmt.Errorf("%w: it has zero bytes, as binary data and UTF-16 without a byte-order mark do; save text as UTF-8", ErrText)
+	errDamaged = fmt.Errorf("%w: it is marked as UTF-16, but has a damaged character or U+FFFD; save text as UTF-8", ErrText)
 )
 
-// Text returns the content of a text file as UTF-8 without a byte-order mark. It also removes a Markdown code fence that was copied along
-// with the content.
-//
-// Text recognizes UTF-16 even without a byte-order mark. That works because all the formats that it is used for, such as JSON, YAML, PEM and
-// hexadecimal digits, begin with an ASCII character and contain no zero byte.
+// newDecoder removes a byte-order mark, and converts UTF-16 if that mark says so. It leaves all other bytes as they are.
+func newDecoder() transform.Transformer { return unicode.BOMOverride(transform.Nop) }
+
+// NewReader is like Decode, for a stream. It replaces damaged UTF-16 with U+FFFD, so it must not read secrets.
+func NewReader(r io.Reader) io.Reader { return transform.NewReader(r, newDecoder()) }
+
+// Decode removes a byte-order mark, and converts the file from UTF-16 if that mark says so. Any other file is returned as a part of
+// raw, whether or not it is UTF-8.
+func Decode(raw []byte) ([]byte, error) {
+	text, _, err := transform.Bytes(newDecoder(), raw)
+	if err == nil && bytes.HasSuffix(raw, text) {
+		clear(text) // the caller knows of no second copy of its secret
+		return raw[len(raw)-len(text):], nil
+	}
+	// The decoder puts U+FFFD in place of a damaged character, which would alter a secret.
+	if err != nil || bytes.ContainsRune(text, utf8.RuneError) {
+		return nil, errDamaged
+	}
+	return text, nil
+}
+
+// Text returns the content of a text file as UTF-8. It applies Decode and Normalize.
+func Text(raw []byte) ([]byte, error) {
+	text, err := Decode(raw)
+	if err != nil {
+		return nil, err
+	}
+	text, err = Normalize(text)
+	if err != nil {
+		return nil, err
+	}
+	if !utf8.Valid(text) {
+		return nil, ErrEncoding
+	}
+	return text, nil
+}
+
+// Normalize refuses decoded text that has a zero byte, and removes a Markdown code fence that was copied along with the content.
 //
 // Line numbers are preserved. So are line endings, except in a file that uses only carriage returns, where they become line feeds.
-func Text(raw []byte) ([]byte, error) {
-	text, err := decodeToUTF8(raw)
-	if err != nil {
+func Normalize(text []byte) ([]byte, error) {
+	if err := CheckNoZeros(text); err != nil {
 		return nil, err
 	}
 	if bytes.IndexByte(text, '\n') < 0 && bytes.IndexByte(text, '\r') >= 0 {
 		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
 	}
 	return stripCodeFence(text), nil
+}
+
+// CheckNoZeros returns an ErrText if decoded text has a zero byte.
+func CheckNoZeros(text []byte) error {
+	if bytes.IndexByte(text, 0) >= 0 {
+		return errZeros
+	}
+	return nil
 }
 
 // stripCodeFence removes a Markdown code fence that encloses all of text. It leaves the first line empty, to preserve line numbers.
@@ -46,39 +91,4 @@ func stripCodeFence(text []byte) []byte {
 	}
 	firstLineEnd := bytes.IndexByte(trimmed, '\n')
 	return trimmed[firstLineEnd : len(trimmed)-len(fence)]
-}
-
-func decodeToUTF8(raw []byte) ([]byte, error) {
-	raw = bytes.TrimPrefix(raw, []byte("\xef\xbb\xbf")) // the byte-order mark of UTF-8
-	switch {
-	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}): // the byte-order marks of UTF-16
-		return fromUTF16(raw[2:], binary.LittleEndian)
-	case bytes.HasPrefix(raw, []byte{0xfe, 0xff}):
-		return fromUTF16(raw[2:], binary.BigEndian)
-	case len(raw) > 1 && raw[0] != 0 && raw[1] == 0: // no mark, but an ASCII character in UTF-16
-		return fromUTF16(raw, binary.LittleEndian)
-	case len(raw) > 1 && raw[0] == 0 && raw[1] != 0:
-		return fromUTF16(raw, binary.BigEndian)
-	case bytes.IndexByte(raw, 0) >= 0:
-		return nil, ErrText
-	case !utf8.Valid(raw):
-		return nil, ErrEncoding
-	}
-	return raw, nil
-}
-
-func fromUTF16(raw []byte, order binary.ByteOrder) ([]byte, error) {
-	if len(raw)%2 != 0 {
-		return nil, ErrText
-	}
-	units := make([]uint16, len(raw)/2)
-	for i := range units {
-		units[i] = order.Uint16(raw[2*i:])
-	}
-	// Decode replaces unpaired surrogates, so encoding the result again detects them.
-	runes := utf16.Decode(units)
-	if slices.Contains(units, 0) || !slices.Equal(utf16.Encode(runes), units) {
-		return nil, ErrText
-	}
-	return []byte(string(runes)), nil
 }

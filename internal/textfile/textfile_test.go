@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"strings"
 	"testing"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -22,12 +23,40 @@ func TestTextIsTheSameHoweverItWasSaved(t *testing.T) {
 	little, big := utf16Bytes(text, binary.LittleEndian), utf16Bytes(text, binary.BigEndian)
 	for name, raw := range map[string][]byte{
 		"UTF-8": []byte(text), "UTF-8 with a mark": []byte("\ufeff" + text),
-		"UTF-16LE": little, "UTF-16LE with a mark": append([]byte{0xff, 0xfe}, little...),
-		"UTF-16BE": big, "UTF-16BE with a mark": append([]byte{0xfe, 0xff}, big...),
+		"UTF-16LE with a mark": append([]byte{0xff, 0xfe}, little...),
+		"UTF-16BE with a mark": append([]byte{0xfe, 0xff}, big...),
 	} {
 		if got, err := Text(raw); err != nil || string(got) != text {
 			t.Errorf("%s: Text = %q, %v; want %q", name, got, err, text)
 		}
+	}
+}
+
+func TestRefusalsNameTheirCause(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		raw  []byte
+		want string
+	}{
+		"UTF-16LE without a mark": {utf16Bytes("key=é", binary.LittleEndian), "UTF-16 without a byte-order mark"},
+		"UTF-16BE without a mark": {utf16Bytes("key=a", binary.BigEndian), "UTF-16 without a byte-order mark"},
+		"truncated UTF-16":        {utf16Bytes("\ufeffkey=😀", binary.LittleEndian)[:12], "damaged character"},
+		"a code page":             {[]byte("\ufeffkey=\xe9"), "not encoded as UTF-8"},
+	} {
+		if _, err := Text(test.raw); err == nil || !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%s: got %v, want an error with %q", name, err, test.want)
+		}
+	}
+}
+
+// A caller that clears what it has read leaves no copy of a key behind.
+func TestUTF8IsNotCopied(t *testing.T) {
+	t.Parallel()
+	raw := []byte("\ufeffkey")
+	text, err := Text(raw)
+	clear(raw)
+	if err != nil || string(text) != "\x00\x00\x00" {
+		t.Errorf("after clearing the file: text = %q, %v; want three zeros", text, err)
 	}
 }
 

@@ -60,12 +60,12 @@ func parse[T any](raw []byte) (T, checker, error) {
 	if len(raw) > MaxFile {
 		return zero, c, fmt.Errorf("%w: at most %d bytes", ErrTooLarge, MaxFile)
 	}
-	text, err := textfile.Text(raw)
-	if errors.Is(err, textfile.ErrEncoding) {
-		// Invalid UTF-8 is tolerated in comments. In a value, checkString refuses the replacement character.
-		text = bytes.ToValidUTF8(raw, replacement)
-		err = nil
+	text, err := textfile.Decode(raw)
+	if err != nil {
+		return zero, c, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+	// Invalid UTF-8 is tolerated in comments. In a value, checkString refuses the replacement character.
+	text, err = textfile.Normalize(bytes.ToValidUTF8(text, replacement))
 	if err != nil {
 		return zero, c, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}

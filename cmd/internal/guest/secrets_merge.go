@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -26,8 +27,12 @@ func (sess *session) fetchMergedSecret(ctx context.Context, name, listFile strin
 	if err != nil {
 		return nil, fmt.Errorf("secret %s: the list of fields to merge: %w", name, err)
 	}
+	listed, err = textfile.Text(listed)
+	if err != nil {
+		return nil, fmt.Errorf("secret %s: the list of fields to merge: %w", name, err)
+	}
 	isListed := map[string]bool{}
-	for field := range strings.FieldsSeq(strings.TrimPrefix(string(listed), "\ufeff")) {
+	for field := range strings.FieldsSeq(string(listed)) {
 		isListed[name+"."+field] = true
 	}
 	hasBase, singles, err := sess.findMergedSecrets(ctx, name, isListed)

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io/fs"
 	"slices"
 	"strings"
@@ -41,8 +42,9 @@ type keyring struct {
 
 func parseKeyring(setup, access []byte) *keyring {
 	k := &keyring{}
-	text, _ := textfile.Text(setup) // a file that is not text fails to parse below
-	if key, err := api.ParseID(strings.ToLower(strings.TrimSpace(string(text)))); err == nil && !key.IsZero() {
+	if text, err := textfile.Text(setup); err != nil {
+		k.setupErr = fmt.Errorf("it is %w", err)
+	} else if key, err := api.ParseID(strings.ToLower(strings.TrimSpace(string(text)))); err == nil && !key.IsZero() {
 		k.setup = key.String()
 	} else if len(setup) > 0 {
 		k.setupErr = errors.New("it is not a public key of 64 hex digits")

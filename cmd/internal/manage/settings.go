@@ -2,6 +2,7 @@ package manage
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
@@ -183,9 +184,10 @@ func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	case manageapi.PCCSCAFile, manageapi.StoreCAFile:
 		_, err = paste.Authorities(raw)
 	case manageapi.PublicCertFile, manageapi.PublicKeyFile:
-		chain, _ := textfile.Text(files[manageapi.PublicCertFile]) // a file that is not text fails to parse below
-		key, _ := textfile.Text(files[manageapi.PublicKeyFile])
-		_, err = tls.X509KeyPair(chain, key)
+		chain, chainErr := textfile.Text(files[manageapi.PublicCertFile])
+		key, keyErr := textfile.Text(files[manageapi.PublicKeyFile])
+		_, pairErr := tls.X509KeyPair(chain, key)
+		err = cmp.Or(chainErr, keyErr, pairErr)
 	case manageapi.ClusterFile:
 		err = s.CheckCluster(raw)
 	case manageapi.ConfigFile:

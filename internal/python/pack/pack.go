@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/textfile"
 )
 
 var (
@@ -145,15 +146,15 @@ func isVirtualEnv(root *os.Root, dir string) bool {
 	return err == nil
 }
 
-// readSource reads a file. In a Python file, it removes a byte-order mark and converts CRLF to LF.
+// readSource reads a file. In a Python file, it removes a byte-order mark, and converts UTF-16 to UTF-8 and CRLF to LF.
 func readSource(root *os.Root, name string) ([]byte, error) {
 	content, err := root.ReadFile(name)
 	if err != nil || path.Ext(name) != ".py" {
 		return content, err
 	}
-	if bytes.HasPrefix(content, []byte{0xff, 0xfe}) || bytes.HasPrefix(content, []byte{0xfe, 0xff}) { // the byte-order marks of UTF-16
-		return nil, fmt.Errorf("%s is saved as UTF-16, which Python does not read: save it as UTF-8", name)
+	content, err = textfile.Decode(content) // a file without a mark may declare any encoding to Python
+	if err := cmp.Or(err, textfile.CheckNoZeros(content)); err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	content = bytes.TrimPrefix(content, []byte("\ufeff"))
 	return bytes.ReplaceAll(content, []byte("\r\n"), []byte("\n")), nil
 }

@@ -65,6 +65,24 @@ func TestLargeFilesAreNamedAndNotRead(t *testing.T) {
 	}
 }
 
+func TestSourceIsTheSameHoweverItWasSaved(t *testing.T) {
+	const latin1 = "# coding: latin-1\na = '\xe9'\n"
+	for saved, want := range map[string]string{
+		"\ufeffa\r\n":               "a\n",
+		"\xff\xfea\x00\r\x00\n\x00": "a\n",
+		latin1:                      latin1,
+	} {
+		root, err := os.OpenRoot(writeProject(t, saved, "main.py"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer root.Close()
+		if got, err := readSource(root, "main.py"); err != nil || string(got) != want {
+			t.Errorf("read %q = %q, %v; want %q", saved, got, err, want)
+		}
+	}
+}
+
 func TestRefusals(t *testing.T) {
 	refused := func(dir, want string) {
 		t.Helper()
@@ -74,7 +92,7 @@ func TestRefusals(t *testing.T) {
 	}
 	const native = "_core.cpython-313-x86_64-linux-gnu.so"
 	refused(writeProject(t, "", native), native+" is a native extension")
-	refused(writeProject(t, "\xff\xfea\x00", "main.py"), "UTF-16")
+	refused(writeProject(t, "a\x00", "main.py"), "UTF-16 without a byte-order mark")
 	dir := writeProject(t, "", "owner.key")
 	if os.Symlink("owner.key", filepath.Join(dir, "a.py")) == nil { // Windows needs a privilege for links
 		refused(dir, "a.py is a link")

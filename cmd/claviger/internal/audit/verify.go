@@ -13,13 +13,12 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/log"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/tiles"
 )
@@ -92,8 +91,7 @@ type verifier struct {
 
 // checkLines fills the report. It returns an error only if the input or the log cannot be read.
 func (v *verifier) checkLines(ctx context.Context, in io.Reader) error {
-	// PowerShell saves a command's output as UTF-16. Unlike package textfile, this decoder does not need the file in memory.
-	text := bufio.NewReader(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
+	text := bufio.NewReader(textfile.NewReader(in))
 	if err := checkFileKind(text); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -171,9 +172,10 @@ func Read(s *cli.Streams, path string) (entries []Entry, damage []error, err err
 	if err != nil {
 		return nil, nil, err
 	}
-	// If the file is not valid text, use its raw bytes, so that the undamaged lines are still read.
-	if text, err := textfile.Text(raw); err == nil {
-		raw = text
+	// A damaged character must not hide the other lines. The checksum of its own line reveals it.
+	raw, err = io.ReadAll(textfile.NewReader(bytes.NewReader(raw)))
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", path, err)
 	}
 
 	number := 0
@@ -197,6 +199,9 @@ func Read(s *cli.Streams, path string) (entries []Entry, damage []error, err err
 
 // parseLine decodes one line of a journal and verifies its checksum. origin names the file and the line.
 func parseLine(text []byte, origin string) (Entry, error) {
+	if err := textfile.CheckNoZeros(text); err != nil {
+		return Entry{}, fmt.Errorf("%s is truncated, or is %w", origin, err)
+	}
 	var l journalLine
 	if err := json.Unmarshal(text, &l); err != nil || l.Version == 0 {
 		return Entry{}, fmt.Errorf("%s is truncated, or is not a valid journal entry", origin)

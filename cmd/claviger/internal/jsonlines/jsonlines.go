@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/textfile"
 )
 
 // Max is the maximum size of an input line, in bytes.
@@ -25,7 +26,7 @@ var errUnprocessed = errors.New("lines could not be processed; their output line
 type Line struct {
 	N       int       // the line number, starting at 1
 	Raw     []byte    // valid only until the Judge returns
-	Err     error     // set if the line could not be read, because it is too long
+	Err     error     // set if the line could not be read, because it is too long or no text
 	Arrived time.Time // when the line was read; anything that the sender did before sending it had happened by then
 }
 
@@ -147,10 +148,7 @@ func (b *batch) dispatchLines(ctx context.Context, queue chan<- chan *outputLine
 	}
 
 	in := &timestampingReader{Reader: b.in}
-	lines := bufio.NewReaderSize(in, Max)
-	if err := skipByteOrderMark(lines); err != nil {
-		return fmt.Errorf("%s: %w", b.name, err)
-	}
+	lines := bufio.NewReaderSize(textfile.NewReader(bufio.NewReaderSize(in, Max)), Max)
 	for n := 1; ; n++ {
 		raw, err := readLine(lines)
 		switch {
@@ -160,6 +158,8 @@ func (b *batch) dispatchLines(ctx context.Context, queue chan<- chan *outputLine
 			return fmt.Errorf("read %s: %w", b.name, err)
 		case err == nil && len(bytes.TrimSpace(raw)) == 0:
 			continue
+		case err == nil:
+			err = textfile.CheckNoZeros(raw)
 		}
 		process := b.judge(Line{N: n, Raw: raw, Err: err, Arrived: in.last})
 		result := make(chan *outputLine, 1)
@@ -178,22 +178,6 @@ func encodeAnswer(answer any, unjudged bool) *outputLine {
 	line := &outputLine{unjudged: unjudged}
 	line.err = (&cli.Streams{Out: &line.text}).PrintJSON(answer)
 	return line
-}
-
-var errUTF16 = errors.New("the lines are UTF-16; save them as UTF-8")
-
-// skipByteOrderMark skips a UTF-8 byte order mark. It refuses input that looks like UTF-16.
-func skipByteOrderMark(r *bufio.Reader) error {
-	// Ignore the error: either the input is shorter than 3 bytes, or the next read fails as well.
-	start, _ := r.Peek(3)
-	switch {
-	case bytes.Equal(start, []byte("\ufeff")):
-		_, err := r.Discard(len(start))
-		return err
-	case bytes.HasPrefix(start, []byte{0xff, 0xfe}), bytes.HasPrefix(start, []byte{0xfe, 0xff}), bytes.IndexByte(start, 0) >= 0:
-		return &cli.UsageError{Err: errUTF16}
-	}
-	return nil
 }
 
 // readLine returns the next line without its line ending. A line longer than Max is consumed and reported as cli.ErrTooLarge.

@@ -24,6 +24,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/loopback"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/textfile"
 )
 
 // These are the proxy's own headers. It forwards no header with their prefix, in either direction.
@@ -142,8 +143,9 @@ func (h *handler) forwardCall(ctx context.Context, w http.ResponseWriter, r *htt
 	if !found || r.Method != http.MethodPost || r.URL.RawQuery != "" {
 		return badRequest("send POST /call/FUNCTION, without a query; for a worker, start the proxy with --worker")
 	}
-	args = bytes.TrimSpace(bytes.TrimPrefix(args, []byte("\ufeff"))) // ignore a byte order mark
-	if !utf8.Valid(args) || !json.Valid(args) || args[0] != '[' {
+	args, err := textfile.Decode(args)
+	args = bytes.TrimSpace(args)
+	if err != nil || !utf8.Valid(args) || !json.Valid(args) || args[0] != '[' {
 		return badRequest(`the body must be one JSON array of arguments in UTF-8, such as ["ada", 42] or []`)
 	}
 	result, err := h.Project.Call(ctx, function, args)
