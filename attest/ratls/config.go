@@ -105,7 +105,8 @@ type Config struct {
 	// DefaultTLSTimeout. HandshakeTimeout applies instead if it is shorter.
 	TLSTimeout time.Duration
 	// MaxHandshakes bounds the handshakes that a Listener runs at once. Zero means DefaultMaxHandshakes. Only one in 32 of
-	// them, but at least eight, may receive more than 32 KiB at a time.
+	// them, but at least eight, may receive more than 64 KiB at a time. If all are in use, an address that has few
+	// takes one from the address that has the most.
 	MaxHandshakes int
 	// MaxPerAddress limits the concurrent handshakes of one remote address (a /64 for IPv6). Zero means a quarter of
 	// MaxHandshakes, and at least one.

@@ -131,9 +131,11 @@ func decodeCBOR(raw []byte, v any) error {
 // frameBuffers holds reusable buffers, because every handshake sends and receives about 20 KiB of evidence.
 var frameBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
+const maxRecycledBuffer = 32 << 10
+
 // recycleBuffer drops a large buffer, which would otherwise let the next handshake hold that much memory for a small frame.
 func recycleBuffer(b *bytes.Buffer) {
-	if b.Cap() <= smallHandshake {
+	if b.Cap() <= maxRecycledBuffer {
 		frameBuffers.Put(b)
 	}
 }

@@ -68,15 +68,16 @@ type handshake struct {
 	sentLastFrame bool // once set, no refusal is sent, because the peer might read it as application data
 }
 
-// runHandshake runs a handshake within the configured timeout. On success conn has no deadline. Only a listener passes large.
-func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l *leaf, large *largeHandshakes) (*Conn, error) {
+// runHandshake runs a handshake within the configured timeout. On success conn has no deadline. Only a listener passes large,
+// which waits for the slot of a large handshake.
+func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l *leaf, large acquireFunc) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, cfg.handshakeTimeout())
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(aLongTimeAgo) })
 
 	h := &handshake{cfg: cfg, role: role, raw: &coalescingConn{Conn: conn}, ownKey: l.hash}
 	if large != nil {
-		metered := &meteredReader{conn: conn, ctx: ctx, large: large}
+		metered := &meteredReader{conn: conn, ctx: ctx, acquire: large}
 		defer metered.releaseSlot()
 		h.raw.metered = metered
 	}

@@ -223,35 +223,12 @@ func TestSourceKey(t *testing.T) {
 		"host.example:443":            "host.example:443",
 		"[2001:db8:1:2:3:4:5:6%x]:77": "2001:db8:1:2::/64",
 	} {
-		if got := sourceKey(textAddr(in)); got != want {
+		if got := sourceKey(textAddr(in), 64); got != want {
 			t.Errorf("%q: %q, want %q", in, got, want)
 		}
 	}
-	if got := sourceKey(nil); got != "" {
+	if got := sourceKey(nil, 64); got != "" {
 		t.Errorf("no address: %q", got)
-	}
-}
-
-func TestSourceLimiterForgetsIdleAddresses(t *testing.T) {
-	t.Parallel()
-	c := newSourceLimiter(newHandshakeLimits(1, 0, time.Second))
-	for range 4 {
-		if _, ok := c.addConn("a"); !ok {
-			t.Fatal("one of the first four connections of an address was refused")
-		}
-	}
-	if _, ok := c.addConn("a"); ok {
-		t.Fatal("a fifth connection of the same address was accepted")
-	}
-	if _, ok := c.addConn("b"); !ok {
-		t.Fatal("the first connection of another address was refused")
-	}
-	for range 4 {
-		c.removeConn("a")
-	}
-	c.removeConn("b")
-	if len(c.sources) != 0 {
-		t.Fatalf("%d addresses are remembered", len(c.sources))
 	}
 }
 

@@ -341,7 +341,9 @@ func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundC
 	l := &KeyBoundListener{}
 	l.init(inner)
 	limits := newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout())
-	l.startAccepting(limits, cfg.OnRefused, k.runHandshake)
+	l.startAccepting(limits, cfg.OnRefused, func(ctx context.Context, conn net.Conn, _ *applicant) (net.Conn, error) {
+		return k.runHandshake(ctx, conn)
+	})
 	return l, nil
 }
 

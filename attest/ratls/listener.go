@@ -12,9 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Listener accepts attested channels. It limits concurrent handshakes, in total and per remote address, so that an
-// address with many silent connections delays only itself. Further connections wait in a bounded queue, and then in the
-// kernel's backlog.
+// Listener accepts attested channels. It limits concurrent handshakes, in total and per remote address, and further connections
+// wait in a bounded queue. Addresses share both limits, so that a few with many slow connections cannot keep others out.
 //
 // Accept returns only established channels, of type *Conn. Close stops all handshakes and waits for them.
 type Listener struct{ acceptor }
@@ -33,9 +32,10 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 		return l
 	}
 	limits := newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout())
-	large := newLargeHandshakes(limits)
-	l.startAccepting(limits, cfg.OnRefused, func(ctx context.Context, conn net.Conn) (net.Conn, error) {
-		c, err := runHandshake(ctx, conn, cfg, RoleServer, own, large)
+	large := limits.newLargeSlots()
+	l.startAccepting(limits, cfg.OnRefused, func(ctx context.Context, conn net.Conn, a *applicant) (net.Conn, error) {
+		acquireLarge := func(ctx context.Context) (func(), error) { return large.acquire(ctx, a) }
+		c, err := runHandshake(ctx, conn, cfg, RoleServer, own, acquireLarge)
 		if err != nil {
 			return nil, err // not c: a nil *Conn in the interface would look like a connection
 		}
@@ -44,16 +44,19 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 	return l
 }
 
+// handshakeFunc runs a server's handshake. It closes conn on error.
+type handshakeFunc func(ctx context.Context, conn net.Conn, a *applicant) (net.Conn, error)
+
 // acceptor implements the listeners of both modes. It runs a bounded number of handshakes, in goroutines that it owns.
 type acceptor struct {
 	inner          net.Listener
-	handshake      func(ctx context.Context, conn net.Conn) (net.Conn, error) // closes conn on error
-	onRefused      func(remote net.Addr, err error)                           // may be nil
+	handshake      handshakeFunc
+	onRefused      func(remote net.Addr, err error) // may be nil
 	ctx            context.Context
 	cancel         context.CancelFunc
-	pendingSlots   chan struct{} // one token per connection that is accepted and not finished
-	handshakeSlots chan struct{} // one token per handshake that runs
-	limiter        *sourceLimiter
+	pendingSlots   *slotPool // one for each connection that is accepted and not finished
+	handshakeSlots *slotPool // one for each handshake that runs
+	queueTimeout   time.Duration
 	established    chan net.Conn  // unbuffered, so an established channel keeps its slot until Accept takes it
 	failed         chan struct{}  // closed when accepting has failed
 	cause          error          // the failure; read it only after failed is closed
@@ -73,31 +76,25 @@ func (l *acceptor) failAccept(err error) {
 	close(l.failed)
 }
 
-func (l *acceptor) startAccepting(lim handshakeLimits, onRefused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
-	l.pendingSlots = make(chan struct{}, lim.maxPending())
-	l.handshakeSlots = make(chan struct{}, lim.handshakes)
-	l.limiter = newSourceLimiter(lim)
+func (l *acceptor) startAccepting(lim handshakeLimits, onRefused func(net.Addr, error), handshake handshakeFunc) {
+	l.pendingSlots = newSlotPool(lim.maxPending(), lim.maxPending()/2)
+	l.handshakeSlots = newSlotPool(lim.handshakes, lim.perAddress)
+	l.queueTimeout = lim.queueTimeout
 	l.onRefused = onRefused
 	l.handshake = handshake
 	l.wg.Go(l.acceptLoop)
 }
 
-// acceptLoop acquires a slot before it accepts each connection, so that excess connections stay in the kernel's bounded backlog.
+// acceptLoop continues while the queue is full, because the kernel's backlog would serve connections in the order of their arrival.
 func (l *acceptor) acceptLoop() {
 	backoff := time.Duration(0)
-	for {
-		select {
-		case l.pendingSlots <- struct{}{}:
-		case <-l.ctx.Done():
-			return
-		}
+	for l.ctx.Err() == nil {
 		conn, err := l.inner.Accept()
 		if err == nil {
 			backoff = 0
-			l.wg.Go(func() { l.handleConn(conn) })
+			l.admitConn(conn)
 			continue
 		}
-		<-l.pendingSlots
 		if !isTemporary(err) {
 			l.failAccept(err)
 			return
@@ -121,23 +118,43 @@ func isTemporary(err error) bool {
 	return ok && ne.Temporary() && !errors.Is(err, net.ErrClosed)
 }
 
-// handleConn owns conn until it is delivered or closed, and then releases its pending slot.
-func (l *acceptor) handleConn(conn net.Conn) {
-	defer func() { <-l.pendingSlots }()
-	key := sourceKey(conn.RemoteAddr())
-	source, ok := l.limiter.addConn(key)
-	if !ok {
-		l.rejectConn(conn, fmt.Errorf("%w: %s", ErrCrowded, key))
+// admitConn gives conn a pending slot and a goroutine, or rejects it.
+func (l *acceptor) admitConn(conn net.Conn) {
+	ctx, cancel := context.WithCancelCause(l.ctx)
+	a := newApplicant(conn.RemoteAddr(), cancel)
+	release, err := l.pendingSlots.acquireOrRefuse(ctx, a)
+	if err != nil {
+		cancel(nil)
+		l.rejectConn(conn, err)
 		return
 	}
-	defer l.limiter.removeConn(key)
-	release, err := l.acquireHandshakeSlot(source)
+	l.wg.Go(func() {
+		defer release()
+		defer cancel(nil)
+		l.handleConn(ctx, conn, a)
+	})
+}
+
+// handleConn owns conn until it is delivered or closed. ctx ends if conn is evicted, or the listener closes.
+func (l *acceptor) handleConn(ctx context.Context, conn net.Conn, a *applicant) {
+	queued, cancel := context.WithTimeout(ctx, l.queueTimeout)
+	release, err := l.handshakeSlots.acquire(queued, a)
+	cancel()
 	if err != nil {
 		l.rejectConn(conn, err)
 		return
 	}
 	defer release()
-	c, err := l.handshakeWithRecover(conn)
+	// An evicted client gets no refusal. If it did not read that, its successor would have to wait.
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(context.Cause(ctx), errEvicted) {
+			conn.Close()
+		}
+	})
+	c, err := l.handshakeWithRecover(ctx, conn, a)
+	if interrupted := !stop(); interrupted && err == nil {
+		err = context.Cause(ctx)
+	}
 	if err != nil {
 		l.rejectConn(conn, err)
 		return
@@ -147,13 +164,6 @@ func (l *acceptor) handleConn(conn net.Conn) {
 	case <-l.ctx.Done():
 		c.Close()
 	}
-}
-
-// acquireHandshakeSlot waits until a handshake may run, the queue's timeout passes, or the listener closes.
-func (l *acceptor) acquireHandshakeSlot(source *sourceState) (release func(), err error) {
-	queued, cancel := context.WithTimeout(l.ctx, l.limiter.limits.queueTimeout)
-	defer cancel()
-	return acquireBoth(source.slots, l.handshakeSlots, queued.Done())
 }
 
 // rejectConn closes conn and reports why, unless the listener is closing.
@@ -166,7 +176,7 @@ func (l *acceptor) rejectConn(conn net.Conn, err error) {
 
 // handshakeWithRecover runs the handshake and recovers from a panic. Malformed input must end only that connection: a crash would lose
 // the root secrets in the enclave's memory.
-func (l *acceptor) handshakeWithRecover(conn net.Conn) (c net.Conn, err error) {
+func (l *acceptor) handshakeWithRecover(ctx context.Context, conn net.Conn, a *applicant) (c net.Conn, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			conn.Close()
@@ -175,7 +185,7 @@ func (l *acceptor) handshakeWithRecover(conn net.Conn) (c net.Conn, err error) {
 		}
 	}()
 	threads.GrowStack[handshakeStack]()
-	return l.handshake(l.ctx, conn)
+	return l.handshake(ctx, conn, a)
 }
 
 // Accept returns the next finished channel. After Close it returns net.ErrClosed.

@@ -236,7 +236,7 @@ func (c *limitedConn) setChunkDeadline() error {
 
 // How many handshakes a node's API runs at once. Each waits for two round trips, so a distant fleet that starts or fails over
 // together needs many, also from the one address of a NAT gateway. The total keeps the memory that unauthenticated clients can hold
-// in unfinished handshakes under 28 MiB.
+// in unfinished handshakes at about 30 MiB.
 const (
 	APIHandshakes           = 192
 	APIHandshakesPerAddress = 128

@@ -1,9 +1,13 @@
 package node
 
 import (
+	"context"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
+
+	"github.com/claviger/claviger/internal/httpserver"
 )
 
 // maxPendingConns bounds the connections that a pendingListener answers at once.
@@ -31,31 +35,27 @@ func newPendingListener(l net.Listener, answer func(net.Conn)) *pendingListener 
 	return p
 }
 
-// answerPendingConns runs until Accept fails. Beyond maxPendingConns, a new connection replaces the oldest, so silent connections
-// cannot keep others out.
+// answerPendingConns runs until Accept fails. Beyond maxPendingConns, a new connection replaces the oldest of the address that has
+// the most, so silent connections cannot keep others out.
 func answerPendingConns(l net.Listener, answer func(net.Conn)) {
-	var conns [maxPendingConns]net.Conn
+	room := &httpserver.Room{Conns: maxPendingConns, Log: slog.New(slog.DiscardHandler)}
 	var answering sync.WaitGroup
-	for i := 0; ; i = (i + 1) % maxPendingConns {
+	defer answering.Wait()
+	accepting, closeAll := context.WithCancel(context.Background())
+	defer closeAll()
+	for {
 		conn, err := l.Accept()
-		if oldest := conns[i]; oldest != nil {
-			oldest.Close()
-		}
 		if err != nil {
-			break
+			return
 		}
-		conns[i] = conn
+		guest := room.Enter(conn)
 		answering.Go(func() {
+			defer guest.Leave()
 			defer conn.Close()
+			defer context.AfterFunc(accepting, func() { conn.Close() })()
 			answer(conn)
 		})
 	}
-	for _, conn := range conns {
-		if conn != nil {
-			conn.Close()
-		}
-	}
-	answering.Wait()
 }
 
 // startServing ends answerPendingConns, and returns the listener for the real server.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -62,4 +63,52 @@ func TestPendingListenerOpens(t *testing.T) {
 	if _, err := closed.startServing().Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("a closed listener: %v, want net.ErrClosed", err)
 	}
+}
+
+// queuedListener accepts the connections of a channel, until that is closed.
+type queuedListener struct {
+	net.Listener
+	conns chan net.Conn
+}
+
+func (l queuedListener) Accept() (net.Conn, error) {
+	if conn, ok := <-l.conns; ok {
+		return conn, nil
+	}
+	return nil, net.ErrClosed
+}
+
+// connFromHost is an in-memory connection whose remote address is 192.0.2.host.
+type connFromHost struct {
+	net.Conn
+	host byte
+}
+
+func (c connFromHost) RemoteAddr() net.Addr {
+	return &net.TCPAddr{IP: net.IPv4(192, 0, 2, c.host), Port: 1}
+}
+
+func TestSilentAddressKeepsNobodyFromAPendingListener(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := queuedListener{conns: make(chan net.Conn)}
+		defer close(l.conns)
+		go answerPendingConns(l, func(conn net.Conn) { io.Copy(io.Discard, conn) })
+		connect := func(host byte) net.Conn {
+			near, far := net.Pipe()
+			l.conns <- connFromHost{near, host}
+			return far
+		}
+		witness, firstSilent := connect(1), connect(2)
+		for range 2 * maxPendingConns {
+			connect(2)
+		}
+		synctest.Wait()
+		if _, err := witness.Write([]byte("hello")); err != nil {
+			t.Errorf("the connection from another address: %v", err)
+		}
+		if _, err := firstSilent.Write([]byte("hello")); err == nil {
+			t.Error("the oldest silent connection is still open")
+		}
+	})
 }
