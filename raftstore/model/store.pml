@@ -121,6 +121,7 @@ bool one_voter_per_slot = true;	/* two claimants of a slot: one admitted */
 bool linearizable_reads = true;
 bool disk_is_powerless = true;	/* no vote, ack or campaign under an identity from disk */
 bool no_silent_loss = true;	/* a restore that reports no loss has every committed entry */
+bool quorum_can_elect = true;	/* after one crash, a running quorum has a candidate that it would elect */
 
 /* What a run with -DGOAL=... must reach. */
 #define REJOINED (lead[3] && commit[3] > 0)	/* the later boot leads and commits */
@@ -426,6 +427,17 @@ inline apply(l, f, n)
 	od
 }
 
+/* Without ELECTABLE, any entry may go to any member, as from a leader of release 0.14.0. Safety must not need the rule. */
+#ifndef ELECTABLE
+#define MAY_SEND(l, f, i) true
+#else
+#ifdef M_UNCOMMITTED_TO_NONVOTERS
+#define MAY_SEND(l, f, i) true
+#else
+#define MAY_SEND(l, f, i) (HAS(V[l], f) || ((i) < glen && G[i] == log[l].e[i]))	/* rule: without a vote, only committed entries */
+#endif
+#endif
+
 /* Leader l's next entries reach server f, which answers. One entry per step: batches, delays, duplicates and losses are
    all among the interleavings of such steps. */
 inline replicate(l, f)
@@ -438,9 +450,9 @@ inline replicate(l, f)
 	apply(l, f, size[f]);	/* by a message without entries that comes first */
 #endif
 	prefix(l, f);
-	printf("leader %d, term %d: server %d holds %d entries of it\n", l, term[l], f, (h1 < size[l] -> h1 + 1 : h1));
+	printf("leader %d, term %d: server %d holds %d entries of it\n", l, term[l], f, (h1 < size[l] && MAY_SEND(l, f, h1) -> h1 + 1 : h1));
 	if
-	:: h1 < size[l] ->
+	:: h1 < size[l] && MAY_SEND(l, f, h1) ->
 		log[f].e[h1] = log[l].e[h1];
 		h2 = h1 + 1; size[f] = h2; h1 = h2;	/* a conflicting suffix goes */
 		do
@@ -751,6 +763,46 @@ inline restore_with_odd()
 }
 #endif
 
+#ifdef ELECTABLE
+/* Each server h8 crashes in turn, or none. The voters that count are those of h4, the running candidate with the newest log.
+   If the running servers h7 are a quorum of them, some candidate h1 must be able to win. */
+inline electable()
+{
+	h8 = 0;
+	do
+	:: h8 <= NS ->
+		h7 = (BIT(NS) - 1) & ~BIT(h8); h4 = NS; h6 = 0; h1 = 0;
+		do
+		:: h1 < NS ->
+			if
+			:: HAS(h7, h1) && size[h1] > 0 && HAS(V[h1], h1) ->
+				if
+				:: h4 == NS || NEWER(h1, h4) -> h4 = h1
+				:: else
+				fi;
+				h5 = 0; h2 = 0;	/* its votes */
+				do
+				:: h2 < NS -> h5 = h5 + (HAS(h7 & V[h1], h2) && NEWER(h1, h2) -> 1 : 0); h2++
+				:: else -> break
+				od;
+				h6 = h6 | (2 * h5 > POP(V[h1]))
+			:: else
+			fi;
+			h1++
+		:: else -> break
+		od;
+		if
+		:: h4 < NS && 2 * POP(h7 & V[h4]) > POP(V[h4]) && !h6 ->
+			printf("without server %d, nobody is elected\n", h8);
+			quorum_can_elect = false; assert(quorum_can_elect)
+		:: else
+		fi;
+		h8++
+	:: else -> break
+	od
+}
+#endif
+
 /* Consensus state of server s is gone: what a process that ends leaves in memory. */
 inline forget(s)
 {
@@ -1004,6 +1056,10 @@ active proctype world()
 	:: d_step { restore_with_odd(); skip }
 #endif
 #endif
+#endif
+
+#ifdef ELECTABLE
+	:: d_step { electable(); skip }
 #endif
 
 #ifdef FOLLOWER_READS
