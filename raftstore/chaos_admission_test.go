@@ -35,23 +35,13 @@ func (w *chaosCluster) survivesLossOf(b *boot) bool {
 		}
 	}
 	w.mu.Unlock()
-	// A voter that has the entry of its own demotion no longer campaigns, and refuses its vote to those who lack that entry.
-	mayHaveLostVote := func(m Member) bool {
-		return slices.ContainsFunc(configs, func(list []Member) bool {
-			return !slices.ContainsFunc(list, func(other Member) bool { return other.ID == m.ID && other.Voter })
-		})
-	}
-	for i, list := range configs {
-		isCommitted := i == 0
+	for _, list := range configs {
 		voters, alive := 0, 0
 		for _, m := range list {
 			if !m.Voter {
 				continue
 			}
 			voters++
-			if isCommitted && mayHaveLostVote(m) {
-				continue
-			}
 			if v := w.byID(m.ID); v != b && !v.dead.Load() && !v.doomed.Load() {
 				alive++
 			}

@@ -31,7 +31,14 @@ func (t *transport) checkDiskResponsive(now time.Time) error {
 
 // DiskHangs reports whether an archive write has been pending for Timeouts.Disk or longer. This server then accepts no
 // more entries.
-func (s *Store) DiskHangs() bool { return s.pendingWriteAge(monotonic.Now()) >= s.trans.timeouts.Disk }
+func (s *Store) DiskHangs() bool {
+	now := monotonic.Now()
+	age := s.pendingWriteAge(now)
+	if lockedAt := s.journal.lockedAt.Load(); lockedAt != nil { // the write may be that of a term, a vote or a snapshot
+		age = max(age, now.Sub(*lockedAt))
+	}
+	return age >= s.trans.timeouts.Disk
+}
 
 // LastWriteTime returns how long the last archive write has taken, with its sync.
 func (s *Store) LastWriteTime() time.Duration { return time.Duration(s.lastWrite.Load()) }

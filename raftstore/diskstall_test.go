@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // A leader whose disk hangs is replaced, although its heartbeats need no disk.
@@ -40,6 +42,24 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 		<-waits
 		mustPropose(t, next, "all of them")
 		eventually(t, "the one with the disk follows", func() bool { return a.AppliedIndex() == next.AppliedIndex() })
+	})
+}
+
+// A follower that hangs while it stores a new term never gets as far as an entry.
+func TestDiskHangsAtAnElection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
+		a, b, c := nodes[0], nodes[1], nodes[2]
+		eventually(t, "c has the whole log", func() bool { return c.AppliedIndex() == a.AppliedIndex() })
+		defer c.archive.blockSyncs()()
+		if _, err := b.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: a.trans.rpcHeader()}, nil); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(c.cfg.Timeouts.Disk + time.Second)
+		if !c.DiskHangs() {
+			t.Error("the stalled write of a term is not reported")
+		}
 	})
 }
 

@@ -170,6 +170,18 @@ type journal struct {
 	work          sync.WaitGroup
 
 	records, bytes atomic.Uint64 // totals; atomic because mu may be held during a disk stall
+
+	lockedAt atomic.Pointer[time.Time] // nil while mu is free
+}
+
+func (j *journal) lock() {
+	j.mu.Lock()
+	j.lockedAt.Store(new(monotonic.Now()))
+}
+
+func (j *journal) unlock() {
+	j.lockedAt.Store(nil)
+	j.mu.Unlock()
 }
 
 func (j *journal) tripFence(op string, err error) error {
@@ -180,8 +192,8 @@ func (j *journal) tripFence(op string, err error) error {
 
 // writeAndSync appends recs in order and makes them durable before it returns.
 func (j *journal) writeAndSync(recs ...Record) error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	start := monotonic.Now()
 	if err := j.appendAll(recs); err != nil {
 		return err
@@ -192,8 +204,8 @@ func (j *journal) writeAndSync(recs ...Record) error {
 // writeAsync appends recs in order, and syncs them in the background; see unsyncedWrites. It waits for the previous sync,
 // which gives further entries time to form a batch.
 func (j *journal) writeAsync(recs ...Record) error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	if err := j.appendAll(recs); err != nil {
 		return err
 	}
@@ -207,8 +219,8 @@ func (j *journal) writeAsync(recs ...Record) error {
 
 // syncPending syncs the records of writeAsync, unless another write has done so meanwhile.
 func (j *journal) syncPending() {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	j.syncScheduled = false
 	if since := j.fence.unsynced.since.Load(); since != nil && j.fence.check() == nil {
 		_ = j.syncSince(*since) // a failure trips the fence
@@ -263,8 +275,8 @@ func (j *journal) syncArchive() error {
 
 // writeCheckpoint cuts the archive and begins the new part with a checkpoint and recs.
 func (j *journal) writeCheckpoint(recs ...Record) error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	if err := j.fence.check(); err != nil {
 		return err
 	}
@@ -286,8 +298,8 @@ func (j *journal) writeCheckpoint(recs ...Record) error {
 // trimArchive syncs, and then drops everything before the last checkpoint. A failed sync (err) stops the
 // store. A failed drop (trimErr) does not.
 func (j *journal) trimArchive() (trimErr, err error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	if err := j.fence.check(); err != nil {
 		return nil, err
 	}
@@ -300,8 +312,8 @@ func (j *journal) trimArchive() (trimErr, err error) {
 // close syncs and closes the archive. No write may follow.
 func (j *journal) close() error {
 	j.work.Wait()
-	j.mu.Lock()
-	defer j.mu.Unlock()
+	j.lock()
+	defer j.unlock()
 	return errors.Join(j.archive.Sync(), j.archive.Close())
 }
 

@@ -39,7 +39,7 @@ func (s *Store) AddNonvoter(ctx context.Context, id ServerID, addr string, prevI
 }
 
 // AddVoter adds a voter or promotes a nonvoter, under the rules of AddNonvoter. It fails with ErrNoQuorum unless a
-// quorum of the resulting voters responds promptly.
+// quorum of the resulting voters responds promptly. If the quorum grows, it must also store an entry.
 func (s *Store) AddVoter(ctx context.Context, id ServerID, addr string, prevIndex uint64) (uint64, error) {
 	return s.changeMembership(ctx, opAddVoter, id, addr, prevIndex, func() raft.IndexFuture {
 		f := s.raft.AddVoter(id.raftID(), raftAddress(id, addr), prevIndex, enqueueTimeoutFor(ctx))
@@ -63,7 +63,7 @@ func (s *Store) unblockPromotion(prevIndex uint64) {
 const unusedAddress = "unused"
 
 // Demote makes a voter a nonvoter, which still receives the log, and which AddVoter can promote again. The rules of
-// AddNonvoter apply. It fails with ErrNoQuorum unless a quorum of the remaining voters responds promptly.
+// AddNonvoter apply. It fails with ErrNoQuorum unless a quorum of the remaining voters promptly stores an entry.
 func (s *Store) Demote(ctx context.Context, id ServerID, prevIndex uint64) (uint64, error) {
 	return s.changeMembership(ctx, opDemote, id, unusedAddress, prevIndex, func() raft.IndexFuture {
 		return s.raft.DemoteVoter(id.raftID(), prevIndex, enqueueTimeoutFor(ctx))
@@ -71,7 +71,7 @@ func (s *Store) Demote(ctx context.Context, id ServerID, prevIndex uint64) (uint
 }
 
 // Remove removes a server permanently: its identity can never be added again. The rules of AddNonvoter apply. Removing
-// a voter fails with ErrNoQuorum unless a quorum of the remaining voters responds promptly.
+// a voter fails with ErrNoQuorum unless a quorum of the remaining voters promptly stores an entry.
 func (s *Store) Remove(ctx context.Context, id ServerID, prevIndex uint64) (uint64, error) {
 	return s.changeMembership(ctx, opRemove, id, unusedAddress, prevIndex, func() raft.IndexFuture {
 		return s.raft.RemoveServer(id.raftID(), prevIndex, enqueueTimeoutFor(ctx))
@@ -109,8 +109,8 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 	return f.Index(), nil
 }
 
-// checkNewQuorum rejects a change of the voters unless a quorum of the resulting voters has just acknowledged this
-// leader. A configuration takes effect when it is appended, and needs its own quorum to commit. Without that quorum the
+// checkNewQuorum rejects a change of the voters unless a quorum of the resulting voters has just stored an
+// entry. A configuration takes effect when it is appended, and needs its own quorum to commit. Without that quorum the
 // cluster would be stuck permanently. This can happen with only one of three voters down, if the leader removes the
 // server that it has itself replaced after a restart.
 func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) error {
@@ -137,5 +137,38 @@ func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) erro
 	}
 	limit := time.NewTimer(min(s.cfg.Timeouts.RPC, enqueueTimeoutFor(ctx)))
 	defer limit.Stop()
-	return s.awaitQuorumAcks(term, limit.C, func() raft.Configuration { return next })
+	// A promotion to an odd number of voters leaves the quorum's size unchanged, so it cannot take a quorum away. It may even
+	// restore one, and the new voter would then get no entry beforehand; see holdBackFrom.
+	if op == opAddVoter && len(votingServers(next))%2 == 1 {
+		return s.awaitQuorumAcks(term, limit.C, func() raft.Configuration { return next })
+	}
+	return s.awaitQuorumWrites(ctx, term, limit.C, votingServers(next))
+}
+
+func votingServers(c raft.Configuration) []raft.Server {
+	return slices.DeleteFunc(slices.Clone(c.Servers), func(v raft.Server) bool { return v.Suffrage != raft.Voter })
+}
+
+// awaitQuorumWrites appends an empty entry, and waits until a quorum of the voters has stored it. A reply to a heartbeat would
+// not show that. A broken disk is noticed only at the next write, and raft sends no entries for up to ten seconds after a
+// server's outage.
+func (s *Store) awaitQuorumWrites(ctx context.Context, term uint64, limit <-chan time.Time, voters []raft.Server) error {
+	index := s.raft.LastIndex() + 1
+	s.raft.Barrier(enqueueTimeoutFor(ctx)) // if raft does not append it, the wait below fails
+	for {
+		matchIndex := s.trans.matched.indexesInTerm(term)
+		matchIndex[s.cfg.ID] = s.raft.LastIndex()
+		stored := 0
+		for _, v := range voters {
+			if id, err := ParseServerID(string(v.ID)); err == nil && matchIndex[id] >= index {
+				stored++
+			}
+		}
+		if stored > len(voters)/2 {
+			return nil
+		}
+		if err := waitWhileLeader(s, term, time.After(commitPoll), limit); err != nil {
+			return err
+		}
+	}
 }

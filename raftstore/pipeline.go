@@ -121,6 +121,9 @@ func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, interval time.Dur
 // AppendEntries sends a request, and blocks while maxPipelined are in flight. A redundant request may be skipped. It
 // then gets no reply, and raft does not wait for one.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	if err := p.t.store.holdBackFrom(p.id, args); err != nil {
+		return nil, err
+	}
 	now := monotonic.Now()
 	if err := errors.Join(p.t.checkDiskResponsive(now), p.t.checkCanSend(p.conn.peer)); err != nil {
 		p.closeWithError(err)

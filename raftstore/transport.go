@@ -83,6 +83,7 @@ type localStore interface {
 	hasLogUpTo(index, term uint64) bool
 	lagsWithinTerm(index, term uint64) bool
 	pendingWriteAge(now time.Time) time.Duration
+	holdBackFrom(peer raft.ServerID, args *raft.AppendEntriesRequest) error
 }
 
 type peerConn struct {
@@ -143,6 +144,9 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	}
 	if isHeartbeat(args) {
 		return t.sendHeartbeat(id, target, args, resp)
+	}
+	if err := t.store.holdBackFrom(id, args); err != nil {
+		return err
 	}
 	return t.sendEntries(id, target, args, resp)
 }
