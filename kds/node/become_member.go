@@ -83,6 +83,7 @@ func (n *Node) startMember(m *membership) {
 	work.Go(func() { n.runForecasts(ctx) })
 	work.Go(func() { n.reconciler.run(ctx) })
 	work.Go(func() { n.demotions.run(ctx) })
+	work.Go(func() { n.ownVote.giveUpWhenStoreFails(ctx) })
 	work.Go(func() { n.rollout.run(ctx) })
 	work.Go(func() { n.disk.run(ctx) })
 	work.Go(func() { n.recoveryKeys.run(ctx) })

@@ -64,6 +64,8 @@ func (d *demotions) handleRequest(ctx context.Context, peer raftstore.ServerID, 
 		return d.recordStop(ctx, peer)
 	case voteRequest{Action: actionReclaim}:
 		return d.returnVote(ctx, peer)
+	case voteRequest{Action: actionWitness}: // older builds refuse this, because no member has the id zero
+		return d.confirmBrokenDisk()
 	case voteRequest{Action: actionWitness, Silent: req.Silent}:
 		return d.witnessSilence(ctx, req.Silent)
 	}
@@ -149,7 +151,7 @@ func (d *demotions) demoteOne(ctx context.Context, stopping raftstore.ServerID) 
 		return d.demote(ctx, stopping, index, "it is stopping")
 	}
 	for _, m := range silent {
-		if d.confirmSilence(ctx, m.ID, voters) == nil {
+		if d.stopping.has(m.ID) || d.confirmSilence(ctx, m.ID, voters) == nil {
 			return d.demote(ctx, m.ID, index, "it does not answer, and another node is stopping")
 		}
 	}
@@ -182,7 +184,8 @@ func (d *demotions) confirmSilence(ctx context.Context, silent raftstore.ServerI
 	return errMayBeRunning
 }
 
-// witnessSilence returns nil if nothing accepts a connection at the member's address, or if a new boot answers there.
+// witnessSilence returns nil if nothing accepts a connection at the member's address, if a new boot answers there, or if
+// the member itself says that it cannot store entries.
 // A failed handshake would not show a crash: anybody can keep a listener busy, and this node refuses a running member
 // whose TCB is outdated.
 func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) error {
@@ -198,7 +201,7 @@ func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) e
 		return ctx.Err() // nil unless this node has cancelled the attempt
 	}
 	defer conn.Close()
-	if errors.Is(checkKeyProof(dialCtx, conn, id), errOtherJoiner) {
+	if errors.Is(checkKeyProof(dialCtx, conn, id, witnessLabel), errOtherJoiner) {
 		return nil
 	}
 	for _, m := range members { // a boot that is already admitted answers only on an attested channel
@@ -207,7 +210,19 @@ func (d *demotions) witnessSilence(ctx context.Context, id raftstore.ServerID) e
 			return nil
 		}
 	}
+	if d.peers.askAboutVote(dialCtx, id, members[at].Address, voteRequest{Action: actionWitness}) == nil {
+		return nil
+	}
 	return errMayBeRunning
+}
+
+// confirmBrokenDisk returns nil if this boot cannot store entries. Its host gains nothing by that answer, because it could
+// also kill the boot. If a stalled disk recovers, the boot reclaims its vote.
+func (d *demotions) confirmBrokenDisk() error {
+	if s := d.replica.store.Load(); s.Err() == nil && !s.DiskHangs() {
+		return errMayBeRunning
+	}
+	return nil
 }
 
 // demote takes a vote, unless the configuration has changed since index.

@@ -22,6 +22,9 @@ const (
 	noticePause    = 250 * time.Millisecond // between two attempts to tell a member of the stop
 	noticeInterval = leaveTimeout / 2       // between two notices that arrive
 	reclaimPause   = time.Second            // between two requests of a demoted node for its vote
+
+	// failureNoticeTime is how long a boot announces the failure of its store. It has no log that would show its demotion.
+	failureNoticeTime = time.Minute
 )
 
 var (
@@ -29,9 +32,9 @@ var (
 	errNotDemoted  = errors.New("the other nodes have not taken over in time")
 )
 
-// ownVote gives up the vote of this boot (this run of the node) at a clean stop. A stopped boot never votes again, so its
-// vote would only raise the quorum. ownVote also reclaims a vote that the leader has taken while this boot was unreachable.
-// demotions is the other side of both.
+// ownVote gives up the vote of this boot (this run of the node) at a clean stop, or when its store fails. Such a boot never
+// votes again, so its vote would only raise the quorum. ownVote also reclaims a vote that the leader has taken while this boot
+// was unreachable. demotions is the other side of both.
 type ownVote struct {
 	replica  *replica
 	peers    *peers
@@ -70,6 +73,24 @@ func (v *ownVote) giveUp(ctx context.Context) (wasAlone bool) {
 			"Keep this node's disk, because it may have the only copy of the latest writes")
 	}
 	return wasAlone
+}
+
+// giveUpWhenStoreFails waits until ctx ends or the store stops. After a failure, it sends the notice of a stop, although the
+// process keeps running.
+func (v *ownVote) giveUpWhenStoreFails(ctx context.Context) {
+	s := v.replica.store.Load()
+	select {
+	case <-ctx.Done():
+		return
+	case <-s.Done():
+	}
+	if s.Err() == nil || !v.replica.view().LeaveOnStop {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, failureNoticeTime)
+	defer cancel()
+	v.tellMembers(ctx, map[raftstore.ServerID]*notice{})
+	<-ctx.Done()
 }
 
 // awaitDemotion tells every member that this boot is stopping, because any of them may be the next leader. It then waits

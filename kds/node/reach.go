@@ -27,6 +27,10 @@ import (
 // the label, the leader only checks that the address accepts connections.
 const reachLabel = "claviger/reach/v1"
 
+// witnessLabel follows reachLabel if the caller only asks which boot has the address. The joiner then needs no archive. Older
+// builds ignore this label.
+const witnessLabel = "claviger/witness/v1"
+
 const reachCheckTimeout = 2 * time.Second // for a peer's TLS hello, and again for the rest of the handshake
 
 var (
@@ -64,10 +68,10 @@ func probeJoiner(ctx context.Context, cfg *Config, c *ratls.Conn, addr string) e
 
 // checkKeyProof makes the other end of conn prove that it has the key. It uses TLS like all connections between nodes,
 // because firewalls may block anything else.
-func checkKeyProof(ctx context.Context, conn net.Conn, key [32]byte) error {
+func checkKeyProof(ctx context.Context, conn net.Conn, key [32]byte, moreLabels ...string) error {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
-		NextProtos:         []string{reachLabel},
+		NextProtos:         append([]string{reachLabel}, moreLabels...),
 		InsecureSkipVerify: true, // there is no CA: VerifyConnection checks the known key
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			if cs.NegotiatedProtocol != reachLabel {
@@ -93,8 +97,10 @@ func (n *Node) answerReachCheck(conn net.Conn) {
 			if !slices.Contains(hello.SupportedProtos, reachLabel) {
 				return nil, errNoProof
 			}
-			if err := n.archiveMaker.prepareArchive(); err != nil { // may be slow, so the deadline is set again
-				return nil, err
+			if !slices.Contains(hello.SupportedProtos, witnessLabel) {
+				if err := n.archiveMaker.prepareArchive(); err != nil { // may be slow, so the deadline is set again
+					return nil, err
+				}
 			}
 			_ = conn.SetDeadline(time.Now().Add(reachCheckTimeout))
 			template := &x509.Certificate{SerialNumber: big.NewInt(1)}

@@ -129,7 +129,7 @@ func (n *Node) waitUntilStop(ctx context.Context) {
 //   - The store has failed. Hosts can fill the disk of every node. If each node then exited, the roots and all keys would be
 //     lost.
 //
-// A failed node takes part in nothing. Its transport is fenced, its API answers no_quorum, and it is not ready.
+// A failed node only gives up its vote. Its transport is fenced, its API answers no_quorum, and it is not ready.
 func (n *Node) keepRootsUntilStopped(ctx context.Context, cause error) {
 	stoppedForRecovery := n.survivorServer.fence.isRaised()
 	if !stoppedForRecovery {

@@ -82,7 +82,7 @@ type voteRequest struct {
 const (
 	actionStop    = 1 // to every member: the sender is stopping
 	actionReclaim = 2 // to the leader: the sender has caught up, and wants its vote back
-	actionWitness = 3 // from the leader: confirm that the server Silent does not answer
+	actionWitness = 3 // confirm that the server Silent does not answer, or without Silent, that you cannot store entries
 )
 
 // RefusedError is a member's refusal to admit this node, with the member's text.
