@@ -11,6 +11,7 @@ import (
 var (
 	stopTimeout  = regexp.MustCompile(`(?m)^TimeoutStopSec=(\d+)s?$`)
 	afterNetwork = regexp.MustCompile(`(?m)^After=.*\bnetwork(-online)?\.target\b`)
+	afterArchive = regexp.MustCompile(`(?m)^After=.*\bclaviger-archive\.service\b`)
 )
 
 // A node that is killed or cut off before it has given up its vote counts as crashed. Systemd stops units in the reverse of their order.
@@ -23,6 +24,9 @@ func TestUnitsLetANodeGiveUpItsVote(t *testing.T) {
 		unit := repo.ReadFile(t, name)
 		if !afterNetwork.MatchString(unit) {
 			t.Errorf("%s may stop after the network", name)
+		}
+		if !afterArchive.MatchString(unit) {
+			t.Errorf("%s may stop after its archive server", name)
 		}
 		found := stopTimeout.FindStringSubmatch(unit)
 		if found == nil {
