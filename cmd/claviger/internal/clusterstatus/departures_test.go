@@ -10,7 +10,7 @@ import (
 )
 
 // departuresView returns a view with leave-on-stop on. Each letter is a node: a healthy voter, one that has left, crashed
-// or is stuck, or one that is joining.
+// or is stuck, one that is joining, or one whose store has failed.
 func departuresView(nodes string) *View {
 	c := healthyView(len(nodes))
 	c.Level = state.LevelDepartures
@@ -18,9 +18,12 @@ func departuresView(nodes string) *View {
 	for i, kind := range nodes {
 		m := &c.Members[i]
 		m.Admitted = 1
-		m.Voter = kind != 'l' && kind != 'j'
+		m.Voter = kind != 'l' && kind != 'j' && kind != 'f'
 		c.Health[i].Answers = kind != 'l' && kind != 'c'
 		c.Health[i].Stuck = kind == 's'
+		if kind == 'f' {
+			c.Health[i].Node.Disk = api.DiskFailed
+		}
 		if !m.Voter {
 			c.Voters = slices.DeleteFunc(c.Voters, func(id api.ID) bool { return id == m.ServerID })
 		}
@@ -39,6 +42,13 @@ func TestMayStopWithDepartures(t *testing.T) {
 	}{
 		{nodes: "vvv", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others keep the quorum, but lose it if one more node fails"},
 		{nodes: "vvvvv", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others keep the quorum, even if they lose 1 more node"},
+		{nodes: "vvvv", slot: "b", maxDown: 1, want: "even if they lose 1 more node after a clean stop"},
+		{nodes: "vvvl", slot: "d", maxDown: 1, want: "even if they lose 1 more node"},
+		{nodes: "vvvv", slot: "b", maxDown: 1, off: true, want: "but lose it if one more node fails"},
+		{nodes: "vvvvl", slot: "b", maxDown: 2, want: "even if they lose 1 more node after a clean stop"},
+		{nodes: "vvvvc", slot: "b", maxDown: 2, want: "but lose it if one more node fails"},
+		{nodes: "vvf", slot: "b", maxDown: 1, want: "1 of 2 voters are left, and the cluster needs 2; wait for the disk or the network of c"},
+		{nodes: "vvf", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
 		{nodes: "vvv", slot: "b", maxDown: 2, want: "yes: b may be stopped. The others"},
 		{nodes: "vvl", slot: "b", maxDown: 1, want: "1 of 2 voters are left, and the cluster needs 2; wait for an answer from c"},
 		{nodes: "vvl", slot: "b", maxDown: 2, want: oneDisk},

@@ -73,6 +73,8 @@ type Stop struct {
 
 	NeedsTicket bool     `json:"needs_ticket,omitempty"` // the join key is used up, so the node can return only on its own machine
 	SlowDisks   []string `json:"slow_disks,omitempty"`   // the slots of slow nodes that every write will wait for
+
+	survivesIfClean bool // Survives is one less if the node keeps its vote
 }
 
 // stopReason is the machine-readable reason for the decision in a Stop.
@@ -200,6 +202,12 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	votingMembers, _ := c.countVoters()
 	mayNeedPreviousBoot := len(c.Voters) > votingMembers && others.healthy < quorum
 	isOutsideQuorum := c.LeaveOnStop && c.HasStopped(slot) && !mayNeedPreviousBoot
+	// Without the node's vote, the quorum of an even number of voters is smaller by one.
+	hasNoVote := c.LeaveOnStop && !m.Voter && len(c.Voters) == voters-1 // nor has a previous boot
+	if margin := others.healthy - ((voters-1)/2 + 1); (canLeave || hasNoVote) && margin > stop.Survives {
+		stop.Survives = margin
+		stop.survivesIfClean = true
+	}
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
 	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
@@ -282,7 +290,9 @@ func (c *View) classifyOthers(slot string) otherMembers {
 		if !m.Voter {
 			others.nonvoters++
 		}
-		switch {
+		switch disk := c.Health[i].Node.Disk; {
+		case disk == api.DiskFailed, disk == api.DiskHangs: // it may have lost its vote for that
+			others.notReplicating = append(others.notReplicating, m.Slot)
 		case !m.Voter && !c.HasStopped(m.Slot):
 			others.joining = append(others.joining, m.Slot)
 		case !c.Health[i].Answers:
@@ -340,7 +350,11 @@ func (s *Stop) describeMargin() string {
 	if s.Survives == 0 {
 		return "The others keep the quorum, but lose it if one more node fails"
 	}
-	return "The others keep the quorum, even if they lose " + cli.Count(s.Survives, "more node")
+	text := "The others keep the quorum, even if they lose " + cli.Count(s.Survives, "more node")
+	if s.survivesIfClean {
+		text += " after a clean stop"
+	}
+	return text
 }
 
 func (s *Stop) write(w io.Writer) {

@@ -45,7 +45,12 @@ func (c *View) judge() Verdict {
 	if c.Survives == 0 {
 		return Verdict{Healthy, "Every node works, but the cluster is too small to survive the loss of one"}
 	}
-	return Verdict{Healthy, "Every node works, and the cluster survives the loss of " + cli.Count(c.Survives, "node")}
+	says := "Every node works, and the cluster survives the loss of " + cli.Count(c.Survives, "node")
+	// Of four nodes, three are left during a restart. They can lose one only if the fourth has given up its vote.
+	if n := len(c.Members); n == 3 || (n == 4 && !c.LeaveOnStop) {
+		says += ", but not while another restarts"
+	}
+	return Verdict{Healthy, says}
 }
 
 // listFaults names what is wrong with a cluster that has a leader. The rows of the status have the details.

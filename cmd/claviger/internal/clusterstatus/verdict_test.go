@@ -3,6 +3,8 @@ package clusterstatus
 import (
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/kds/api"
 )
 
 func TestVerdict(t *testing.T) {
@@ -12,7 +14,8 @@ func TestVerdict(t *testing.T) {
 		change func(*View)
 		want   string
 	}{
-		{nodes: "vvv", want: "Healthy. Every node works, and the cluster survives the loss of 1 node"},
+		{nodes: "vvv", want: "Healthy. Every node works, and the cluster survives the loss of 1 node, but not while another restarts"},
+		{nodes: "vvf", want: "DEGRADED. The cluster has a quorum, but node c cannot write to its disk"},
 		{nodes: "v", want: "Healthy. Every node works, but the cluster is too small"},
 		{nodes: "vvc", want: "DEGRADED. The cluster has a quorum, but node c does not answer"},
 		{nodes: "vsj", want: "DEGRADED. The cluster has a quorum, but node b does not replicate, and node c does not vote"},
@@ -28,6 +31,25 @@ func TestVerdict(t *testing.T) {
 		view.summarizeHealth()
 		if got := view.judge().String(); !strings.HasPrefix(got, c.want) {
 			t.Errorf("%s: got %q, want %q", c.nodes, got, c.want)
+		}
+	}
+}
+
+func TestVerdictAgreesWithMayStop(t *testing.T) {
+	t.Parallel()
+	for size := 3; size <= api.MaxMembers; size++ {
+		for _, leaveOnStop := range []bool{true, false} {
+			view := departuresView(strings.Repeat("v", size))
+			view.LeaveOnStop = leaveOnStop
+			view.summarizeHealth()
+			stop, err := MayStop(view, "b", 1)
+			if err != nil {
+				t.Fatal(err)
+			}
+			verdict := view.judge().Says
+			if warns := strings.Contains(verdict, "not while another restarts"); warns != (stop.Survives == 0) {
+				t.Errorf("%d nodes, leave-on-stop %t: a stop leaves a margin of %d, but the verdict is %q", size, leaveOnStop, stop.Survives, verdict)
+			}
 		}
 	}
 }
