@@ -21,7 +21,7 @@ import (
 )
 
 // This file has the clients of a chaos run. Callers request keys and read the size of the transparency log, and record each operation in
-// the history. Intruders request keys that they must not get. doc.go defines the other terms.
+// the history. They also share a rollback register. Intruders request keys that they must not get. doc.go defines the other terms.
 
 // clientPool is all clients of a run.
 type clientPool struct {
@@ -34,6 +34,8 @@ type clientPool struct {
 	wg      sync.WaitGroup
 	cancel  context.CancelFunc
 	ctx     context.Context
+
+	register registerChecker
 }
 
 const (
@@ -137,9 +139,12 @@ func (c *caller) pickClient() *client.Client {
 func (c *caller) runCaller() {
 	for c.pool.ctx.Err() == nil {
 		c.pool.gate.RLock()
-		if rand.IntN(3) == 0 {
+		switch rand.IntN(4) {
+		case 0:
 			c.readLogSize(c.pickClient())
-		} else {
+		case 1:
+			c.useRegister(c.pickClient())
+		default:
 			c.requestKey(c.pickClient())
 		}
 		c.pool.gate.RUnlock()
@@ -320,6 +325,9 @@ func (c *clientPool) pauseAndCheck(inspect func() error) error {
 	}
 	c.history.noteRepeats(repeats)
 	if err := c.history.checkWindow(size); err != nil {
+		return err
+	}
+	if err := c.register.checkProgress(); err != nil {
 		return err
 	}
 	if err := inspect(); err != nil {

@@ -10,7 +10,8 @@
 // A "tolerated" round affects a minority of the slots. In a "wild" round, every node may be frozen, cut off or given a wrong time, but a
 // majority keeps its root secrets. Every sixth round is a "wave": a majority stops cleanly, and the rest must go on releasing keys.
 // Between two waves is a "reboot", in which all nodes stop cleanly and return.
-// Meanwhile, clients ask random nodes for keys and for the size of the transparency log, and intruders ask for keys that they must not get.
+// Meanwhile, clients ask random nodes for keys and for the size of the transparency log, and read and advance one rollback register.
+// No read of it may return an outdated version, even if a fault has made the client try several nodes. Intruders ask for keys that they must not get.
 //
 // After each round the test removes all faults. Every slot must then have a ready node, and keys must be released again. Porcupine checks
 // that the clients' history is linearizable as one counter. Receipts, roots, keys, terms, configurations and applied indexes must agree,

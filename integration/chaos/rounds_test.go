@@ -406,6 +406,7 @@ func (r *runner) printReport(failed error) {
 	fmt.Printf("  faults: %d (%s)\n", total, strings.Join(kinds, ", "))
 	fmt.Printf("  requests: %d releases and %d reads answered, %d attempts with unknown outcome of which %d had happened, %d reads failed, %d intruders refused\n",
 		l.releases, l.reads, l.unknown, l.tookEffect, l.failed, l.refused)
+	fmt.Printf("  rollback register: %s\n", r.clients.register.formatCounts())
 	fmt.Printf("  histories checked by porcupine: %d, without a violation: %t\n", l.windows, failed == nil)
 	fmt.Printf("  audit trail: %d lines; each of %d receipts matches one\n", r.clients.trail.request.After.Number, r.clients.trail.matched)
 	fmt.Printf("  longest time without a release: %.2f s in tolerated rounds, %.2f s in all (%s); boots: %d\n",
