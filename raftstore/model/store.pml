@@ -765,9 +765,15 @@ inline restore_with_odd()
 
 #ifdef ELECTABLE
 /* Each server h8 crashes in turn, or none. The voters that count are those of h4, the running candidate with the newest log.
-   If the running servers h7 are a quorum of them, some candidate h1 must be able to win. */
+   If the running servers h7 are a quorum of them, some candidate h1 must be able to win. That does not hold for voters older
+   than the last committed configuration, at h3: those who are left when a lone voter crashes must not elect anybody. */
 inline electable()
 {
+	h3 = 0; h1 = 0;
+	do
+	:: h1 < glen -> h3 = (WHAT(G[h1]) >= ADDN(3) -> h1 + 1 : h3); h1++
+	:: else -> break
+	od;
 	h8 = 0;
 	do
 	:: h8 <= NS ->
@@ -792,7 +798,7 @@ inline electable()
 		:: else -> break
 		od;
 		if
-		:: h4 < NS && 2 * POP(h7 & V[h4]) > POP(V[h4]) && !h6 ->
+		:: h4 < NS && ci[h4] >= h3 && 2 * POP(h7 & V[h4]) > POP(V[h4]) && !h6 ->
 			printf("without server %d, nobody is elected\n", h8);
 			quorum_can_elect = false; assert(quorum_can_elect)
 		:: else
