@@ -25,16 +25,16 @@ func addGroup(parent *cobra.Command, title string) {
 // clusterGroups are the groups in the help of 'claviger cluster', with the usual commands first.
 var clusterGroups = []struct{ title, commands string }{
 	{"Everyday work:", "status apply logs snapshot may-stop"},
-	{"Create a cluster:", "operator-key init node approve setup"},
+	{"Create a cluster:", "operator-key init node approve"},
 	{"Teams and limits:", "team rights quotas bindings clock-lead"},
 	{"Operators, nodes and the node policy:", "operators policy firmware aws join machines moves leave-on-stop remove prune"},
-	{"Recovery:", "restore close-after-loss recover registers stop collect"},
+	{"Recovery:", "restore close-after-loss recover registers stop"},
 }
 
 // rareCommands are left out of their parent's help, because no guide needs them on its usual path. They keep their own
 // help, and the command reference documents them.
 var rareCommands = []string{
-	"bench", "cluster bindings", "cluster clock-lead", "cluster collect", "cluster setup", "store check", "store export", "store stats",
+	"bench", "cluster bindings", "cluster clock-lead", "store check", "store export", "store stats",
 }
 
 // arrangeHelp groups the commands of 'claviger cluster', hides the rare commands, and gives the simulator's flags a section.
@@ -68,7 +68,7 @@ func arrangeHelp(root *cobra.Command) {
 	})
 }
 
-// commandAt returns the command at a path below parent, such as "cluster setup".
+// commandAt returns the command at a path below parent, such as "cluster apply".
 func commandAt(parent *cobra.Command, path string) *cobra.Command {
 	for name := range strings.FieldsSeq(path) {
 		i := slices.IndexFunc(parent.Commands(), func(sub *cobra.Command) bool { return sub.Name() == name })

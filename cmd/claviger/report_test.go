@@ -140,11 +140,14 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 	site, operator := filepath.Join(dir, "first"), filepath.Join(dir, "alice.txt")
 	_, public, _ := runClaviger(t, env, "cluster", "operator-key", "--out", filepath.Join(dir, "alice.key"), "--share-key", filepath.Join(dir, "share.key"))
 	clitest.Write(t, operator, public)
-	if code, _, errs := runClaviger(t, env, "cluster", "init", site, "--from-nodes", "--operator", operator, "--node", node); code != 0 {
+	registers := filepath.Join(dir, "registers.json")
+	_, measured, _ := runClaviger(t, env, "cluster", "node", node, "--json")
+	clitest.Write(t, registers, measured)
+	if code, _, errs := runClaviger(t, env, "cluster", "init", site, "--from-nodes", "--expected", registers, "--operator", operator, "--node", node); code != 0 {
 		t.Fatalf("cluster init: exit code %d: %s", code, errs)
 	}
-	if code, _, errs := runClaviger(t, env, "cluster", "setup", site); code != 0 {
-		t.Fatalf("cluster setup: exit code %d: %s", code, errs)
+	if code, _, errs := runClaviger(t, env, "cluster", "apply", site); code != 0 {
+		t.Fatalf("cluster apply: exit code %d: %s", code, errs)
 	}
 	r = reportOf(t, env, []string{"--node", node, "--management-key", filepath.Join(site, "setup.key")}, `"founding"`)
 	if len(r.Nodes[0].Status.Log) == 0 {

@@ -64,10 +64,11 @@ func TestSharedFolder(t *testing.T) {
 	m.checkRegisters(img)
 
 	s.runCommand("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
-	s.runCommand("claviger cluster init alone --from-nodes --operator alice.txt --node kds-a.example")
-	s.runCommand("claviger cluster setup alone")
+	s.pinSimulatedNode("registers.json", "1")
+	s.runCommand("claviger cluster init alone --from-nodes --expected registers.json --operator alice.txt --node kds-a.example")
+	s.runCommand("claviger cluster apply alone --yes")
 	id := mustFind(t, s.runCommand("claviger cluster approve --node kds-a.example"), clusterIDPattern)
 	s.runCommand("claviger cluster approve --node kds-a.example --cluster-id " + id + " --key alice.key")
-	s.runCommand("claviger cluster setup alone")
+	s.runCommand("claviger cluster apply alone --yes")
 	s.runCommand("claviger cluster status --cluster shared/cluster.json")
 }

@@ -410,7 +410,7 @@ func (v *genesisView) write(w io.Writer) {
 	case !v.Evidence.OK:
 		fmt.Fprintln(w, "Nothing was signed: this statement failed verification. Do not sign it.")
 	case !wroteFile && len(v.Approved) > 0: // the approvals went to the node of --node
-		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply DIR' or 'setup DIR'.\n",
+		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply DIR'.\n",
 			v.AtNode, v.Threshold)
 	case !wroteFile:
 		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --cluster-id "+v.ClusterID+".")

@@ -37,12 +37,12 @@ func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
 	s.kind = "nitro-tpm"
 	a, b, c, spare := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon(), s.newMachine("spare").bootDaemon()
 	s.initFolder("production", a, b, c)
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	s.passADay()
 	s.wantOutput(0, awsRow, "approve --node %s", a)
 	id := s.approveGenesis(a)
 	s.passADay()
-	s.wantOutput(0, "3 nodes vote", "setup @production")
+	s.wantOutput(0, "3 nodes vote", apply+"@production")
 	status := s.wantOutput(0, awsRow, "status"+onProduction)
 	if !strings.Contains(status, "nitro-tpm PCR2 ") || strings.Contains(strings.ToLower(status), "collateral") || !strings.Contains(status, "an update affects none") {
 		t.Errorf("the status lacks the measurement registers, or warns of collateral or firmware:\n%s", status)
@@ -68,7 +68,7 @@ func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
 	s.wantOutput(0, awsRow, "recover inspect --report @production/recovery/recovery-report.json")
 	s.approveRecovery(id, "--destroyed all")
 	s.wantOutput(0, "RECOVERED", "recover run @production --on b")
-	s.wantOutput(0, "3 nodes vote", "setup @production")
+	s.wantOutput(0, "3 nodes vote", apply+"@production")
 }
 
 func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
@@ -76,10 +76,11 @@ func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
 	t.Parallel()
 	s := newSetupFixture(t)
 	a := s.newMachine("a").bootDaemon()
-	s.wantOutput(0, awsRow, "init @production --aws --from-nodes --operator @alice.txt --node %s", a)
+	s.writeRegisters("registers.json", a)
+	s.wantOutput(0, awsRow, "init @production --aws --from-nodes --expected @registers.json --operator @alice.txt --node %s", a)
 	for _, typed := range []string{"", "no\n"} {
 		s.stdin = typed
-		if out := s.wantOutput(1, "nothing was signed", "setup @production --key @alice.key"); !strings.Contains(out, "node policy 1") || !strings.Contains(out, awsRow) {
+		if out := s.wantOutput(1, "nothing was signed", "apply @production --key @alice.key"); !strings.Contains(out, "node policy 1") || !strings.Contains(out, awsRow) {
 			t.Errorf("the operator has not seen the statement:\n%s", out)
 		}
 	}
@@ -87,7 +88,7 @@ func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
 		t.Fatal("the cluster was bootstrapped although the operator did not type yes")
 	}
 	s.stdin = "yes\n"
-	s.wantOutput(0, "1 node votes", "setup @production --key @alice.key")
+	s.wantOutput(0, "1 node votes", "apply @production --key @alice.key")
 
 	const signed = onProduction + " --key @alice.key"
 	s.wantOutput(0, awsRow, "status"+onProduction)

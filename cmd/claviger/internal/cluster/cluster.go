@@ -10,21 +10,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
 // Command returns 'claviger cluster' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
+	group := cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
 		clusterStatusCommand(s),
 		clusterstatus.MayStopCommand(s),
 		clusterOperatorKeyCommand(s),
 		clusterNodeCommand(s),
 		clusterInitCommand(s),
-		connect.WithFolderDefault(s, clusterSetupCommand(s)),
 		clusterApproveCommand(s),
-		connect.WithFolderDefault(s, clusterCollectCommand(s)),
 		clusterJoinCommand(s),
 		clusterMachinesCommand(s),
 		clusterMovesCommand(s),
@@ -44,4 +41,20 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterLeaveOnStopCommand(s),
 		clusterCloseAfterLossCommand(s),
 	)
+	group.Args = checkUnknownCommand
+	return group
+}
+
+// upgradeSteps has the upgrade step for each removed subcommand.
+var upgradeSteps = map[string]string{
+	"setup":   "use 'claviger cluster apply', after moving any edits of a node.yaml into cluster.yaml",
+	"collect": "back up with 'claviger cluster snapshot', which needs no restart",
+}
+
+// checkUnknownCommand is like cli.NoCommand, but gives the upgrade step for a removed subcommand.
+func checkUnknownCommand(cmd *cobra.Command, args []string) error {
+	if len(args) > 0 && upgradeSteps[args[0]] != "" {
+		return cli.Usagef("'%s %s' was removed, so %s", cmd.CommandPath(), args[0], upgradeSteps[args[0]])
+	}
+	return cli.NoCommand(cmd, args)
 }

@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -55,12 +59,8 @@ func (t *Folder) RegisterOrderFlags(cmd *cobra.Command) {
 	t.register(cmd)
 	cmd.Flags().StringArrayVar(&t.Constraints, "constraint", nil,
 		"`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
-	t.registerKeyFlag(cmd)
-	cmd.Flags().BoolVar(&t.TakeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
-}
-
-func (t *Folder) registerKeyFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.KeyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
+	cmd.Flags().BoolVar(&t.TakeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
 }
 
 // Open reads the management key and the description of the nodes from dir. It writes nothing.
@@ -183,3 +183,41 @@ func (t *Folder) ClusterFile() string { return filepath.Join(t.Dir, manageapi.Cl
 
 // IsFromSnapshot reports whether the cluster folder dir was unpacked from a snapshot, instead of being the operators' own.
 func IsFromSnapshot(dir string) bool { return manageapi.Folder(dir).Has(snapshot.Marker) }
+
+// DeriveSpec derives a Spec from the nodes' configurations instead of cluster.yaml, so that it includes manual edits.
+func (t *Folder) DeriveSpec() (*clusterspec.Spec, error) {
+	var described []clusterspec.Node
+	for _, n := range t.Nodes {
+		described = append(described, n.Source)
+	}
+	return clusterspec.Derive(described, "")
+}
+
+// AddEndpoints adds the address of each node in the folder to the cluster file. New addresses go to the front, so that
+// the existing ones are dropped first if the list exceeds clusterfile.MaxEndpoints.
+func AddEndpoints(t *Folder, file *clusterfile.File) error {
+	before := len(file.Endpoints)
+	for _, n := range t.Nodes {
+		if !slices.Contains(file.Endpoints, n.Address) {
+			file.Endpoints = slices.Insert(file.Endpoints, 0, n.Address)
+		}
+	}
+	if len(file.Endpoints) == before {
+		return nil
+	}
+	file.Endpoints = file.Endpoints[:min(len(file.Endpoints), clusterfile.MaxEndpoints)]
+	raw, err := file.Marshal()
+	if err != nil {
+		return err
+	}
+	return files.Replace(t.ClusterFile(), raw)
+}
+
+// nodeAddress returns the node's address in the format of --node: the host with the peer port, or only the host if that
+// port is the default. In contrast, n.address has the API port.
+func (n *FolderNode) nodeAddress() string {
+	host, apiPortText, _ := net.SplitHostPort(n.Address) // Resolve has checked it
+	apiPort, _ := strconv.Atoi(apiPortText)
+	peerPort := apiPort - apiAbove
+	return strings.TrimSuffix(hostPort(host, peerPort), ":"+strconv.Itoa(defaultPeerPort))
+}

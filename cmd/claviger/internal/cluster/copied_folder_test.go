@@ -23,7 +23,7 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 		m.Stop()
 	}
 
-	// These stand for the archives that 'collect' has copied earlier. The enclave reads them only after it has shares.
+	// These stand for the archives that were copied into the folder earlier. The enclave reads them only after it has shares.
 	for i, m := range machines {
 		for earlier := range node.MaxArchives / len(machines) {
 			dir := s.pathOf(fmt.Sprintf("production/%s/data/%02x%062x", m.name, i+1, earlier))

@@ -13,17 +13,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/kds/node"
 )
 
 // This file downloads a node's recovery files into its subfolder of the cluster folder.
 
 const maxCollectedBytes = 64 << 30 // the most that is downloaded from one node
-
-// archivesPerNode returns how many archives of each node fit into one recovery.
-func (t *Folder) archivesPerNode() int { return node.MaxArchives / len(t.Nodes) }
 
 // CollectFiles downloads a node's shares, wrapped roots and newest archives into its folder, and returns the list of these
 // files. It never replaces a local file, because that may be the only good copy.
@@ -149,4 +146,21 @@ func (c *MachineClient) ReadFile(ctx context.Context, name string) (raw []byte, 
 type DiskCopy struct {
 	Listed []manageapi.Entry // the files on the node that were selected for the download
 	Kept   []string          // archives of which the local folder already had a copy of the same size
+}
+
+// KeepCollected copies the listed files from the node's folder to CollectedDir in dir, so that they are not lost if the
+// operators remove the node's folder.
+func (n *FolderNode) KeepCollected(dir string, list []manageapi.Entry) error {
+	collected := manageapi.Folder(filepath.Join(dir, clusterspec.CollectedDir))
+	for _, e := range list {
+		file, err := n.Folder.Open(e.Name)
+		if err != nil {
+			return err
+		}
+		writeErr := collected.Write(e.Name, file)
+		if err := errors.Join(writeErr, file.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -83,19 +83,6 @@ func (t *Folder) verifyNodeOn(ctx context.Context, n *FolderNode, machines nodep
 	return nil
 }
 
-// verifyNodeWithPolicyRefresh is like VerifyNode. If the node does not satisfy the folder's node policy, it fetches the
-// current policy from the cluster and tries again, because the folder may have missed the last update.
-func (t *Folder) verifyNodeWithPolicyRefresh(ctx context.Context, n *FolderNode) error {
-	refusal := t.VerifyNode(ctx, n)
-	if !errors.Is(refusal, node.ErrNodePolicy) {
-		return refusal
-	}
-	if _, err := t.savePolicy(ctx); err != nil {
-		return refusal
-	}
-	return t.VerifyNode(ctx, n)
-}
-
 // SendOrder verifies a node, and tells it which state to enter: to wait, bootstrap, join or recover. An order to wait
 // carries no files. Any other order carries the node's files, with extraConfig appended to its configuration.
 func (t *Folder) SendOrder(ctx context.Context, n *FolderNode, start manageapi.State, extraConfig []byte) (err error) {
@@ -164,4 +151,16 @@ func (t *Folder) ManagementOf(n *FolderNode) Remote {
 	management := newManagementClient(n.Address, t.Key)
 	management.c.pinned.Store(n.pinned.Load())
 	return management
+}
+
+// AwaitRestart waits until a node's setup endpoint answers. If the node is still serving, it asks the operator to
+// restart the machine, and keeps waiting.
+func (t *Folder) AwaitRestart(ctx context.Context, n *FolderNode) (*manageapi.Status, error) {
+	status, err := n.AwaitStatus(ctx, t.Timeout, FailIfServing, AnyStatus)
+	if errors.Is(err, ErrServing) {
+		t.Streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop %[1]s%s', then restart its machine; this command waits",
+			n.Config.Slot, t.SameCluster()))
+		return n.AwaitStatus(ctx, t.Timeout, waitForRestart, AnyStatus)
+	}
+	return status, err
 }

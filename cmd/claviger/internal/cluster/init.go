@@ -64,7 +64,7 @@ each node that joins. With --moves 0 alone, any accepted machine can take the sl
 			hasOwnPolicy := len(f.here) > 0 || len(f.constraints) > 0
 			if f.fromNodes && hasOwnPolicy {
 				return cli.Usagef(
-					"--from-nodes would add whatever answers to your node policy; leave it out, because 'claviger cluster setup' checks the nodes against --constraint and --here")
+					"--from-nodes would add whatever answers to your node policy; leave it out, because 'claviger cluster apply' checks the nodes against --constraint and --here")
 			}
 			if !cmd.Flags().Changed("threshold") {
 				majority := len(f.operators)/2 + 1
@@ -378,17 +378,16 @@ func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 		daemon = "clavigerd-sim"
 		simFlag = " --sim " + remedy.Path(plan.World)
 	}
-	command := "apply"
-	if plan.image.IsZero() {
-		command = "setup" // 'cluster apply' refuses to bootstrap without a pinned image
-	}
 	secrets := remedy.Path(filepath.Join(plan.Dir, setupKeyFile))
 	joinKey := filepath.Join(plan.Dir, plan.Nodes[0].Slot, manageapi.JoinKeyFile)
 	if IsRegularFile(joinKey) {
 		secrets += " and " + remedy.Path(joinKey)
 	}
-	fmt.Fprintf(w, "\nGive each operator a copy of %s, which git ignores. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
-		secrets, command, remedy.Path(plan.Dir), simFlag)
+	fmt.Fprintf(w, "\nGive each operator a copy of %s, which git ignores. For nodes that run with --setup, ", secrets)
+	if plan.image.IsZero() { // 'cluster apply' refuses to bootstrap with measurements that only the machines have reported
+		plan.writePinningStep(w)
+	}
+	fmt.Fprintf(w, "continue with:\n\n  claviger cluster apply %s%s\n", remedy.Path(plan.Dir), simFlag)
 	if plan.overNetwork {
 		return
 	}
@@ -410,6 +409,17 @@ func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 	for _, n := range plan.Nodes[1:] {
 		fmt.Fprintf(w, "  %s %s\n", daemon, pathOf(n, nodeFile))
 	}
+}
+
+// writePinningStep says how to pin the image in a folder that was written without --expected. Its text continues a
+// sentence, and ends with the start of the next one.
+func (plan *bootstrapPlan) writePinningStep(w io.Writer) {
+	const registers = "registers.json"
+	fmt.Fprintf(w, "first pin their image.\nSave the output of 'claviger measure --json' as %s, and add this line to %s:\n\n",
+		remedy.Path(filepath.Join(plan.Dir, registers)), remedy.Path(filepath.Join(plan.Dir, clusterspec.File)))
+	fmt.Fprintf(w, "image: {registers: %s}\n\n", registers) // not indented, so that it can be copied into the YAML file
+	fmt.Fprint(w, "If that output lacks the firmware, also set image.firmware. If you have verified each line of the node policy\n"+
+		"in another way, list those lines in image.constraints instead. Then ")
 }
 
 // writeAdmission prints which machines the genesis allows to join without a ticket, and what those machines receive.

@@ -10,9 +10,10 @@ func TestOperatorsSwitchLeaveOnStop(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSetupFixture(t)
-	s.wantOutput(0, "", "init @production --from-nodes --operator @alice.txt --node %s", s.newMachine("a").bootDaemon())
-	s.stdin = "yes\n"
-	s.wantOutput(0, "1 node votes", "setup @production --key @alice.key")
+	a := s.newMachine("a").bootDaemon()
+	s.writeRegisters("registers.json", a)
+	s.wantOutput(0, "", "init @production --from-nodes --expected @registers.json --operator @alice.txt --node %s", a)
+	s.wantOutput(0, "1 node votes", apply+"@production --key @alice.key")
 
 	const signed = onProduction + " --key @alice.key"
 	s.wantOutput(0, "on: a node that stops cleanly", "leave-on-stop"+onProduction)

@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/recovery"
+	"github.com/claviger/claviger/cmd/claviger/internal/operate"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestMain(m *testing.M) {
 	testtier.AtOnce(6) // the tests mostly wait for elections and reboots
-	cluster.RecoverCommand = recovery.Command
+	cluster.WholeCommand = operate.Command
 	os.Exit(m.Run())
 }

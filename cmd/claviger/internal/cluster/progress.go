@@ -8,10 +8,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Progress is the output of a command that advances a bootstrap or a recovery.
+// Progress is the output of a command that advances a recovery.
 type Progress struct {
-	// State is "approvals" or "shares" if the node waits for those. Otherwise it is "running", "recovered", "rehearsed"
-	// or "collected".
+	// State is "approvals" or "shares" if the node waits for those. Otherwise it is "recovered" or "rehearsed".
 	State     string   `json:"state"`
 	ClusterID api.ID   `json:"cluster_id,omitzero"`
 	Files     []string `json:"files,omitempty"` // paths on this machine

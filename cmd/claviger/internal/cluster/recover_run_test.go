@@ -44,7 +44,7 @@ func TestRehearsalAndRecoveryOverTheNetwork(t *testing.T) {
 	if roots, _ := filepath.Glob(s.pathOf("production/b/data/roots-2-*.wrapped")); len(roots) != 1 {
 		t.Errorf("the roots of the new epoch were not collected: %q", roots)
 	}
-	s.wantOutput(0, "3 nodes vote", "setup @production")
+	s.wantOutput(0, "3 nodes vote", apply+"@production")
 }
 
 func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
@@ -64,7 +64,7 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 	s.approveRecovery(id, "--source c --destroyed all")
 	s.wantOutput(0, "RECOVERED", "recover run @production --on a")
 	c.bootDaemon()
-	s.wantOutput(0, "3 nodes vote", "setup @production")
+	s.wantOutput(0, "3 nodes vote", apply+"@production")
 }
 
 // A host could present a genuine node that has rehearsed the recovery of another cluster.
@@ -75,9 +75,9 @@ func TestRehearsalOfAnotherClusterDoesNotCount(t *testing.T) {
 	a, other, spare := s.newMachine("a").bootDaemon(), s.newMachine("other").bootDaemon(), s.newMachine("spare").bootDaemon()
 	id := s.bootstrapCluster(a)
 	s.initFolder("other", other)
-	s.wantOutput(0, "waits for the operators", "setup @other")
+	s.wantOutput(0, "Waiting for signatures", apply+"@other")
 	s.approveGenesis(other)
-	s.runCluster(0, "setup @other")
+	s.runCluster(0, apply+"@other")
 
 	s.wantOutput(0, "waits for shares", "recover run @production --rehearse --on %s", spare)
 	s.returnShares(id)

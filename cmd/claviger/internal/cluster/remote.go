@@ -66,8 +66,7 @@ func (s *Site) Bootstrap(ctx context.Context, key tls.Certificate, operatorKeys 
 		return false, err
 	}
 	t.Confirmed = confirmed
-	file, _, err := t.bootstrap(ctx, operatorKeys)
-	return file == nil, err
+	return t.bootstrap(ctx, operatorKeys)
 }
 
 // StartNode verifies a node that does not serve yet, and starts it with the files in its folder.

@@ -53,7 +53,7 @@ func TestSignerIsToldOfAReportedRTMR0(t *testing.T) {
 	s.runCluster(0, "init @production --from-nodes --expected @registers.json --operator @alice.txt --operator @bob.txt --node %s", a)
 	sign := func(answer string) (code int, shown string) {
 		var out bytes.Buffer
-		args := []string{"cluster", "setup", s.pathOf("production"), "--key", s.pathOf("alice.key")}
+		args := []string{"cluster", "apply", s.pathOf("production"), "--key", s.pathOf("alice.key")}
 		code = run(t.Context(), args, []string{"CLAVIGER_SIM=" + s.pathOf("world.json")}, strings.NewReader(answer), &out, &out)
 		return code, out.String()
 	}

@@ -7,11 +7,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
-// RecoverCommand is recovery.Command. That package imports this one, so only an external test file can name it.
-var RecoverCommand func(*cli.Streams) *cobra.Command
+// WholeCommand is operate.Command, which adds 'apply' and 'recover'. That package imports this one, so only an external
+// test file can name it.
+var WholeCommand func(*cli.Streams) *cobra.Command
 
-var run = clitest.Program(func(s *cli.Streams) *cobra.Command {
-	group := Command(s)
-	group.AddCommand(RecoverCommand(s))
-	return group
-})
+var run = clitest.Program(func(s *cli.Streams) *cobra.Command { return WholeCommand(s) })

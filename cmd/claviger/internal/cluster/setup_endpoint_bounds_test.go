@@ -45,7 +45,7 @@ func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	}
 
 	// The operators can connect although the limit is reached.
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	wantRefusal(t, a.openSetupClient("").CallJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 

@@ -43,15 +43,15 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	// The setup endpoint opens on a full disk, and each step of a bootstrap reports the cause of its failure.
 	makeRoom := a.fillDisk()
 	s.initFolder("production", a.bootDaemon())
-	s.wantOutput(1, full, "setup @production")
+	s.wantOutput(1, full, apply+"@production")
 	makeRoom()
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	id := s.jsonField("cluster_id", "approve --node %s", a)
 	makeRoom = a.fillDisk()
 	s.wantOutput(1, full, "approve --node %s --cluster-id %s --key @alice.key", a, id)
 	makeRoom()
 	s.approveGenesis(a)
-	s.wantOutput(0, "Cluster "+id+" runs", "setup @production")
+	s.wantOutput(0, "Cluster "+id+" matches", apply+"@production")
 
 	// An upload that does not fit leaves no partial file.
 	owner := a.bootDaemon().openSetupClient("production")

@@ -32,9 +32,6 @@ func RaiseMinEpoch(dir string, epoch uint64) error {
 	return setValue(dir, "settings", "min_epoch", fmt.Sprint(epoch))
 }
 
-// SetNode sets the address of a slot in cluster.yaml.
-func SetNode(dir, slot, address string) error { return setValue(dir, "nodes", slot, address) }
-
 // SetListedNodes sets machines.nodes in cluster.yaml.
 func SetListedNodes(dir string, list *machines.List) error {
 	return setYAML(dir, "machines", "nodes", list.YAML())

@@ -77,14 +77,14 @@ func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
 	}
 }
 
-func TestAddedNodeKeepsTheComments(t *testing.T) {
+func TestEditKeepsTheCommentsAndRefusesAnInvalidResult(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	writeClusterFolder(t, dir, twoNodes)
-	if err := SetNode(dir, "c", "[2001:db8::1]:8101"); err != nil {
+	if err := setValue(dir, "nodes", "c", "[2001:db8::1]:8101"); err != nil {
 		t.Fatal(err)
 	}
-	if err := SetNode(dir, "d", "kds-a.example"); err == nil {
+	if err := setValue(dir, "nodes", "d", "kds-a.example"); err == nil {
 		t.Error("two nodes have one address")
 	}
 	spec, err := Read(dir)

@@ -141,7 +141,6 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	must(t, os.Remove(c.disk+"/access"))
 	rejoin()
 	l.wantOutput(1, "does not accept your management key", signedApply)
-	l.wantOutput(1, "does not accept your management key", "cluster setup @production")
 	c.Stop()
 	l.wantOutput(1, "permanently gone", signedApply)
 	silent, err := net.Listen("tcp", c.addressAt(400))
@@ -196,6 +195,23 @@ func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
 	l.wantRestarts("")
 }
 
+// bootstrapAsSetup leaves the folder production and its nodes as 'cluster setup' of earlier releases did. That command
+// used only the setup endpoints, and delivered no management keys.
+func (l *deployment) bootstrapAsSetup(slots ...string) {
+	t := l.t
+	site, key := l.openSite()
+	const confirmed = true
+	_, err := site.Bootstrap(t.Context(), key, []string{l.pathOf("alice.key"), l.pathOf("bob.key")}, confirmed)
+	must(t, err)
+	for _, slot := range slots {
+		must(t, site.StartNode(t.Context(), key, slot))
+	}
+	for _, slot := range slots {
+		must(t, l.vms[slot].Await("the setup endpoint is closed"))
+	}
+	l.wantOutput(0, "", fmt.Sprintf("cluster status --cluster @production/cluster.json --timeout 2m --wait %d", len(slots)))
+}
+
 func TestFolderOfSetupIsAdoptedWithoutRestarts(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -206,8 +222,7 @@ func TestFolderOfSetupIsAdoptedWithoutRestarts(t *testing.T) {
 		must(t, os.Remove(l.pathOf(dir+"node.sum")))
 		l.writeFile(dir+"node.yaml", l.readFile(dir+"node.yaml")+"min_epoch: 1\n")
 	}
-	l.stdin = "yes\n"
-	l.wantOutput(0, "2 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
+	l.bootstrapAsSetup("a", "b")
 	l.mustMatch(l.wantOutput(0, "2 nodes vote", apply), `(has no cluster.yaml)`)
 	l.mustMatch(l.readFile("production/cluster.yaml"), `(min_epoch: 1)`)
 	l.wantNoPlan("")

@@ -108,7 +108,7 @@ func (d *desiredState) checkManualEdits() error {
 	for _, n := range nodes {
 		if n.Manual {
 			err = errors.Join(err,
-				cli.Usagef("%s was edited by hand or added by 'cluster setup', and apply would discard that. %s, or delete the file", n.File(), advice))
+				cli.Usagef("%s was edited by hand or added outside cluster.yaml, and apply would discard that. %s, or delete the file", n.File(), advice))
 		}
 	}
 	return err

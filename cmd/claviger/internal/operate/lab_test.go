@@ -4,6 +4,7 @@ package operate
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -220,6 +221,15 @@ func newCluster(t *testing.T, slots ...string) *deployment {
 	l.editSpec(func(s *clusterspec.Spec) { s.Hooks = clusterspec.Hooks{Reboot: "../hook", Replace: "../hook"} })
 	l.wantOutput(0, cli.CountWithVerb(len(slots), "node", "votes", "vote"), signedApply)
 	return l
+}
+
+// openSite returns the folder production and its management key, for tests that run single steps of apply.
+func (l *deployment) openSite() (*cluster.Site, tls.Certificate) {
+	streams := &cli.Streams{Out: io.Discard, Err: io.Discard}
+	var folder cluster.Folder
+	must(l.t, folder.Open(streams, l.pathOf("production")))
+	site := &cluster.Site{Streams: streams, Dir: folder.Dir, Sim: l.pathOf("world.json"), Timeout: 2 * time.Minute, Spec: folder.Spec}
+	return site, folder.Key
 }
 
 func (l *deployment) editSpec(change func(*clusterspec.Spec)) {

@@ -80,7 +80,11 @@ func TestReplacingAListedServer(t *testing.T) {
 	if strings.Contains(out, "cluster join") || strings.Contains(out, "--take-over") {
 		t.Error("the refusal of an unlisted machine suggests a command that admits it")
 	}
-	l.wantOutput(1, "is not listed", "cluster setup @production")
+	// The step that starts a node checks the list too, because the machine may have changed since the plan.
+	site, key := l.openSite()
+	if err := site.StartNode(t.Context(), key, "c"); err == nil || !strings.Contains(err.Error(), "is not listed") {
+		t.Errorf("start the node on an unlisted machine: got %v, want a refusal", err)
+	}
 	l.vms["c"].wantNoSecrets()
 	ticket := fmt.Sprintf("cluster join --cluster @production/cluster.json --slot c --server %s --platform %[1]s", l.idOf("c-new"))
 	l.wantOutput(1, "is not listed", ticket+" --key @alice.key --key @bob.key")

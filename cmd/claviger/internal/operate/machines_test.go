@@ -116,9 +116,8 @@ func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
 	t.Parallel()
 	l := newDeployment(t)
 	l.unmanagedImage = "1"
-	l.stdin = "yes\n"
 	l.wantOutput(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")
-	l.wantOutput(0, "3 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
+	l.bootstrapAsSetup("a", "b", "c")
 	l.wantOutput(1, "release 0.9", apply)
 	l.image = "2"
 	l.writeMeasurements("production/registers.json", "2")

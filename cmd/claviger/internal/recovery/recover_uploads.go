@@ -76,7 +76,7 @@ func foldersWithData(dir string) []string {
 	return names
 }
 
-// archivesPerNode is like Folder.archivesPerNode, but also counts each folder of a snapshot as a node.
+// archivesPerNode returns how many archives of each node fit into one recovery. Each folder of a snapshot counts as a node.
 func (r *recoveryRun) archivesPerNode() int {
 	return node.MaxArchives / (len(r.Nodes) + len(r.snapshotSources))
 }

@@ -12,13 +12,15 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-func TestCollectTakesNothingFromAServerWithoutEvidence(t *testing.T) {
+func TestRecoveryTakesNothingFromAServerWithoutEvidence(t *testing.T) {
+	testtier.Long(t)
 	t.Parallel()
 	s := newSetupFixture(t)
 	a := s.newMachine("a").bootDaemon()
-	s.initFolder("production", a)
+	s.bootstrapCluster(a)
 	a.Stop()
 
 	const name, content = "data/roots-1-0123456789abcdef.wrapped", "no roots"
@@ -38,8 +40,8 @@ func TestCollectTakesNothingFromAServerWithoutEvidence(t *testing.T) {
 	server.StartTLS()
 	defer server.Close()
 
-	code, out := s.tryCluster(t.Context(), "collect @production a --timeout 5s")
-	if kept, _ := filepath.Glob(s.pathOf("production/a/data/roots-*")); code == 0 || len(kept) > 0 {
-		t.Errorf("collect from a server without evidence: exit code %d and %d saved files, want a failure and none:\n%s", code, len(kept), out)
+	code, out := s.tryCluster(t.Context(), "recover run @production --on a --timeout 5s")
+	if kept, _ := filepath.Glob(s.pathOf("production/a/" + name)); code == 0 || len(kept) > 0 {
+		t.Errorf("recover run with a server without evidence: exit code %d and %d saved files, want a failure and none:\n%s", code, len(kept), out)
 	}
 }

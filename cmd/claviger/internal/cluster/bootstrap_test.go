@@ -60,14 +60,14 @@ func bootstrapWithInterrupt(t *testing.T, number int64) bool {
 	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
 	ctx, sent := interruptAtRequest(t, number)
-	if code, _ := s.tryCluster(ctx, "setup @production"); code == 0 && sent.Load() < number {
+	if code, _ := s.tryCluster(ctx, apply+"@production"); code == 0 && sent.Load() < number {
 		for _, name := range []string{"alice", "bob"} {
 			if sent.Load() < number {
 				s.tryCluster(ctx, "approve --node %s --cluster-id %s --key @%s.key", a, s.jsonField("cluster_id", "approve --node %s", a), name)
 			}
 		}
 		if sent.Load() < number {
-			s.tryCluster(ctx, "setup @production --timeout 10s")
+			s.tryCluster(ctx, apply+"@production")
 		}
 	}
 	if sent.Load() < number {
@@ -76,7 +76,7 @@ func bootstrapWithInterrupt(t *testing.T, number int64) bool {
 
 	// Follow the command's instructions.
 	for range 4 {
-		switch code, out := s.tryCluster(t.Context(), "setup @production --timeout 10s"); {
+		switch code, out := s.tryCluster(t.Context(), apply+"@production"); {
 		case code == 0 && strings.Contains(out, "1 node votes"):
 			if shares, _ := filepath.Glob(s.pathOf("production/a/data/shares/*.age")); len(shares) != 3 {
 				t.Fatalf("collected shares = %q, want 3", shares)
@@ -94,7 +94,7 @@ func bootstrapWithInterrupt(t *testing.T, number int64) bool {
 				t.Fatalf("approve: exit code %d, want 0:\n%s", code, out)
 			}
 		default:
-			t.Fatalf("setup: exit code %d, want 0:\n%s", code, out)
+			t.Fatalf("apply: exit code %d, want 0:\n%s", code, out)
 		}
 	}
 	t.Fatal("the bootstrap is not complete after 4 runs")
@@ -113,7 +113,7 @@ func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	s := newSetupFixture(t)
 	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	first := s.approveGenesis(a)
 	if _, err := a.openSetupClient("production").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
@@ -121,9 +121,9 @@ func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	// The node has the only copy of the root secrets, so it refuses an order to stop. A restart loses them, and the bootstrap starts again.
 	wantRefusal(t, a.openSetupClient("production").CallJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
 	a.bootDaemon()
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	second := s.approveGenesis(a)
-	s.wantOutput(0, "Cluster "+second+" runs", "setup @production")
+	s.wantOutput(0, "Cluster "+second+" matches", apply+"@production")
 	if first == second {
 		t.Error("the second bootstrap has the cluster id of the first, want a new one")
 	}
@@ -145,11 +145,13 @@ func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	a := s.newMachine("a").bootDaemon()
 	s.initFolder("one", a)
 	s.initFolder("two", a)
-	s.wantOutput(0, "waits for the operators", "setup @one")
+	s.wantOutput(0, "Waiting for signatures", apply+"@one")
 	first := s.jsonField("cluster_id", "approve --node %s", a)
 	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
-	s.wantOutput(1, "another setup key has begun", "setup @two")
-	s.wantOutput(0, "waits for the operators", "setup @two --take-over")
+	s.wantOutput(1, "--take-over takes it back", apply+"@two")
+	_, err := s.openFolder("two").bootstrap(t.Context(), nil) // the node itself refuses too
+	wantRefusal(t, err, "another setup key has begun")
+	s.wantOutput(0, "Waiting for signatures", apply+"@two --take-over")
 	if _, err := a.openSetupClient("one").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
 		t.Fatal(err)
 	}
@@ -164,13 +166,15 @@ func TestTwoOperatorsBootstrapOneNode(t *testing.T) {
 	if _, err := a.openSetupClient("two").AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
-	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
-	s.wantOutput(0, "Cluster "+second+" runs", "setup @two")
-	s.wantOutput(1, "If another operator has bootstrapped", "setup @one")
+	s.wantOutput(1, "does not accept your setup key", apply+"@one --take-over")
+	s.wantOutput(0, "Cluster "+second+" matches", apply+"@two")
+	s.wantOutput(1, "does not accept your management key", apply+"@one")
+	_, err = s.openFolder("one").bootstrap(t.Context(), nil)
+	wantRefusal(t, err, "If another operator has bootstrapped")
 
 	// A node with data keeps its key and its cluster.
 	a.bootDaemon()
-	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
+	s.wantOutput(1, "does not accept your setup key", apply+"@one --take-over")
 	wantRefusal(t, a.openSetupClient("two").CallJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
@@ -186,13 +190,15 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 	// Another build gets no files.
 	a.image = "2"
 	a.bootDaemon()
-	s.wantOutput(1, "its evidence is refused", "setup @production")
+	s.wantOutput(1, "node policy", apply+"@production")
+	_, err := s.openFolder("production").bootstrap(ctx, nil) // the step checks again, in case the machine has restarted since
+	wantRefusal(t, err, "its evidence is refused")
 	if files, err := os.ReadDir(a.disk); err != nil || len(files) != 1 || files[0].Name() != "log" {
 		t.Fatalf("files on the disk = %v, %v; want only the log", files, err)
 	}
 	a.image = "1"
 	a.bootDaemon()
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 
 	unauthenticated, owner := a.openSetupClient(""), a.openSetupClient("production")
 	order := func(c *MachineClient, o manageapi.Order) error {
@@ -227,7 +233,7 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	_, err := owner.ReadFile(ctx, manageapi.ClusterFile)
+	_, err = owner.ReadFile(ctx, manageapi.ClusterFile)
 	wantRefusal(t, err, "is a link")
 	wantRefusal(t, owner.PutFile(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
 	if files, _ := os.ReadDir(outside); len(files) != 1 {
@@ -239,14 +245,14 @@ func TestSetupEndpointRefusesBadInput(t *testing.T) {
 }
 
 // Operators have often signed the genesis of other clusters before. The host can put such a statement on the first node's disk.
-func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
+func TestBootstrapRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSetupFixture(t)
 	a, staging := s.newMachine("a").bootDaemon(), s.newMachine("staging").bootDaemon()
 	for folder, m := range map[string]*setupMachine{"production": a, "staging": staging} {
 		s.initFolder(folder, m)
-		s.wantOutput(0, "waits for the operators", "setup @%s", folder)
+		s.wantOutput(0, "Waiting for signatures", apply+"@%s", folder)
 		s.approveGenesis(m)
 		if _, err := m.openSetupClient(folder).AwaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 			t.Fatal(err)
@@ -255,31 +261,59 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	for _, name := range []string{manageapi.GenesisDir + node.StatementFile, manageapi.GenesisDir + node.ApprovalsFile, manageapi.ClusterFile} {
 		clitest.Write(t, filepath.Join(a.disk, name), clitest.Read(t, filepath.Join(staging.disk, name)))
 	}
-	if code, out := s.tryCluster(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
-		t.Errorf("setup: exit code %d, want 1 and an error about a different cluster:\n%s", code, out)
+	if code, out := s.tryCluster(t.Context(), apply+"@production"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
+		t.Errorf("apply: exit code %d, want 1 and an error about a different cluster:\n%s", code, out)
 	}
 	if raw, err := os.ReadFile(s.pathOf("production/cluster.json")); err == nil {
 		t.Errorf("the folder has the file of the other cluster: %.100s", raw)
 	}
 }
 
-// If the second node got its vote and then failed, the first would have no quorum to admit it again.
-func TestNodeWithAnUnusableAPIAddressGetsNoVote(t *testing.T) {
+// Each kind of folder that 'cluster init' writes has a printed next step that bootstraps the cluster.
+func TestPrintedNextStepBootstraps(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newSetupFixture(t)
-	a, b := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon()
-	s.initFolder("production", a, b)
-	file := s.pathOf("production/b/" + nodeFile)
-	right, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
+	for _, source := range []string{"--from-nodes", "--here", "--constraint"} {
+		t.Run(source, func(t *testing.T) {
+			t.Parallel()
+			s := newSetupFixture(t)
+			a := s.newMachine("a").bootDaemon()
+			constraint := s.jsonField("constraint", "node %s", a)
+			args := []string{"cluster", "init", s.pathOf("production"), "--operator", s.pathOf("alice.txt"), "--node", a.String(), source}
+			switch source {
+			case "--here":
+				clitest.Write(t, s.pathOf("here.json"), fmt.Sprintf(`{"verified":true,"simulated":true,"kind":"tdx","constraint":%q}`, constraint))
+				args = append(args, s.pathOf("here.json"))
+			case "--constraint":
+				args = append(args, constraint, "--sim", s.pathOf("world.json"))
+			}
+			var out strings.Builder
+			if code := run(t.Context(), args, []string{"CLAVIGER_SIM=" + s.pathOf("world.json")}, nil, &out, &out); code != 0 {
+				t.Fatalf("init: exit code %d, want 0:\n%s", code, &out)
+			}
+			printed := out.String()
+			t.Log(printed)
+			if strings.Contains(printed, "Compare EACH line") != (source == "--from-nodes") {
+				t.Error("the advice to compare the reported policy is missing or unexpected")
+			}
+			command := regexp.MustCompile(`(?m)^  claviger cluster (apply .*)$`).FindStringSubmatch(printed)
+			if command == nil {
+				t.Fatal("init has not printed 'claviger cluster apply'")
+			}
+
+			pin := regexp.MustCompile(`'claviger measure --json' as (\S+), and add this line to (\S+):\n\n(.*\n)`).FindStringSubmatch(printed)
+			if needsPin := source != "--constraint"; needsPin != (pin != nil) {
+				t.Fatalf("the step that pins the image = %q, want one: %t", pin, needsPin)
+			}
+			if pin != nil {
+				registers, spec, line := pin[1], pin[2], pin[3]
+				s.wantOutput(1, "allows unverified code", "%s", command[1])
+				clitest.Write(t, registers, fmt.Sprintf(`{"constraint":%q}`, constraint))
+				clitest.Write(t, spec, clitest.Read(t, spec)+line)
+			}
+			s.wantOutput(0, "Waiting for signatures", "%s", command[1])
+			s.stdin = "yes\n"
+			s.wantOutput(0, "1 node votes", "%s --key @alice.key", command[1])
+		})
 	}
-	listenAPI := regexp.MustCompile(`(?s)(\nlisten:.*?api: "?)[^:]*`)
-	clitest.Write(t, file, listenAPI.ReplaceAllString(string(right), "${1}192.0.2.1")) // only bound, never dialled
-	s.wantOutput(0, "waits for the operators", "setup @production")
-	s.approveGenesis(a)
-	s.wantOutput(1, "listen.api: this machine cannot listen on 192.0.2.1", "setup @production")
-	clitest.Write(t, file, string(right))
-	s.wantOutput(0, "2 nodes vote", "setup @production")
 }

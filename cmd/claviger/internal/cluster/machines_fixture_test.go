@@ -24,6 +24,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
+// apply begins a command line that applies a folder without asking.
+const apply = "apply --yes --timeout 2m "
+
 // setupFixture has the operators' folder, and machines that run 'clavigerd-sim --setup' in this process.
 type setupFixture struct {
 	t   *testing.T
@@ -115,13 +118,16 @@ func (m *setupMachine) String() string { return hostPort("127.0.0.1", m.port) }
 
 func (m *setupMachine) setupAddress() string { return hostPort("127.0.0.1", m.port+apiAbove) }
 
-// bootDaemon starts or restarts the daemon, and does not wait for it.
+// bootDaemon starts or restarts the daemon, and returns when its management API listens.
 func (m *setupMachine) bootDaemon() *setupMachine {
 	args := []string{"--setup", filepath.Join(m.disk, nodeFile), "--door", m.setupAddress()}
 	env := []string{"CLAVIGER_SIM=" + m.fixture.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + m.image, "CLAVIGER_SIM_KIND=" + m.fixture.kind}
 	m.Boot(func(ctx context.Context, log io.Writer) int {
 		return simnode.Run(ctx, args, env, nil, io.Discard, log)
 	})
+	if err := m.Await("management API"); err != nil {
+		m.fixture.t.Fatal(err)
+	}
 	return m
 }
 
@@ -147,13 +153,52 @@ func (m *setupMachine) openSetupClient(folder string) *MachineClient {
 	return c
 }
 
+// writeRegisters writes a file that stands for the output of 'claviger measure --json' for the machine's image.
+func (s *setupFixture) writeRegisters(name string, m *setupMachine) {
+	s.t.Helper()
+	clitest.Write(s.t, s.pathOf(name), fmt.Sprintf(`{"constraint":%q}`, s.jsonField("constraint", "node %s", m)))
+}
+
+// initFolder writes a cluster folder that pins the image of the first machine.
 func (s *setupFixture) initFolder(folder string, machines ...*setupMachine) {
 	s.t.Helper()
-	line := "init @" + folder + " --from-nodes --operator @alice.txt --operator @bob.txt --operator @carol.txt"
+	s.writeRegisters("registers.json", machines[0])
+	line := "init @" + folder + " --from-nodes --expected @registers.json --operator @alice.txt --operator @bob.txt --operator @carol.txt"
 	for _, m := range machines {
 		line += " --node " + m.String()
 	}
-	s.wantOutput(0, "Compare EACH line", "%s", line)
+	s.wantOutput(0, "claviger cluster apply", "%s", line)
+}
+
+// openFolder opens a cluster folder as it is now, for tests of single steps. Unlike 'cluster apply', these steps also accept
+// a node.yaml that was edited by hand.
+func (s *setupFixture) openFolder(folder string) *Folder {
+	s.t.Helper()
+	f := &Folder{setupFlags: setupFlags{Sim: s.pathOf("world.json"), Timeout: time.Minute}, Confirmed: true}
+	if err := f.Open(&cli.Streams{Out: io.Discard, Err: io.Discard}, s.pathOf(folder)); err != nil {
+		s.t.Fatal(err)
+	}
+	return f
+}
+
+// startNode starts one node of the folder production, and does not wait for it.
+func (s *setupFixture) startNode(slot string) {
+	s.t.Helper()
+	f := s.openFolder("production")
+	site := Site{Streams: f.Streams, Dir: f.Dir, Sim: f.Sim, Timeout: f.Timeout, Spec: f.Spec}
+	if err := site.StartNode(s.t.Context(), f.Key, slot); err != nil {
+		s.t.Fatalf("start node %s: %v", slot, err)
+	}
+}
+
+// bootstrapFirstNode bootstraps the cluster of the folder production, and lets only node a serve.
+func (s *setupFixture) bootstrapFirstNode() {
+	s.t.Helper()
+	keys := []string{s.pathOf("alice.key"), s.pathOf("bob.key")}
+	if waits, err := s.openFolder("production").bootstrap(s.t.Context(), keys); err != nil || waits {
+		s.t.Fatalf("bootstrap: waits = %t, error %v; want a complete bootstrap", waits, err)
+	}
+	s.startNode("a")
 }
 
 // approveGenesis lets two operators read and sign, and returns the cluster's id.
@@ -169,9 +214,9 @@ func (s *setupFixture) approveGenesis(founder *setupMachine) string {
 func (s *setupFixture) bootstrapCluster(machines ...*setupMachine) string {
 	s.t.Helper()
 	s.initFolder("production", machines...)
-	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.wantOutput(0, "Waiting for signatures", apply+"@production")
 	id := s.approveGenesis(machines[0])
-	s.wantOutput(0, fmt.Sprintf("Cluster %s runs, and %s", id, cli.CountWithVerb(len(machines), "node", "votes", "vote")), "setup @production")
+	s.wantOutput(0, fmt.Sprintf("Cluster %s matches cluster.yaml, and %s", id, cli.CountWithVerb(len(machines), "node", "votes", "vote")), apply+"@production")
 	return id
 }
 
