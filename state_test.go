@@ -171,3 +171,31 @@ func TestStatesContinueInAFullPolicy(t *testing.T) {
 		t.Errorf("an existing state: got %q and %v, want xx", data, err)
 	}
 }
+
+// A container's start script links a file of its throwaway layer to a volume. The container is then replaced.
+func TestStateBehindALinkSurvivesItsContainer(t *testing.T) {
+	t.Parallel()
+	keys := newFixture(t).openKeys(t, "m")
+	kept := filepath.Join(t.TempDir(), "count.state")
+	newContainer := func() claviger.Store {
+		link := filepath.Join(t.TempDir(), "count.state")
+		if err := os.Symlink(kept, link); err != nil {
+			t.Fatal(err)
+		}
+		return claviger.File(link)
+	}
+	for range 2 { // at first, the link's target does not exist
+		if _, err := keys.UpdateState(t.Context(), "count", newContainer(), addMark); err != nil {
+			t.Fatalf("update through a link: %v", err)
+		}
+	}
+	if _, err := os.Stat(kept + ".lock"); err != nil {
+		t.Errorf("the lock is not beside the link's target: %v", err)
+	}
+
+	const want = "xx"
+	got, err := keys.ReadState(t.Context(), "count", claviger.File(kept))
+	if err != nil || string(got) != want {
+		t.Errorf("the volume has %q, and the error %.120v; want %q", got, err, want)
+	}
+}

@@ -46,6 +46,6 @@ func followSealing(r *pageReader) {
 func followState(r *pageReader) {
 	shelltest.NeedPrograms(r.t, debianPython)
 	r.followPage("docs/tutorials/state.md")
-	r.runCommand("rm counter.state && ! go run -C orders .", "not the newest state: the blob is missing")
+	r.runCommand("rm orders/data/counter.state && ! go run -C orders .", "not the newest state: the blob is missing")
 	r.runCommand("! "+ordersAgent+"-- python3 counter.py", `--accept.*"stale"`)
 }

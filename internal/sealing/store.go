@@ -120,7 +120,11 @@ func (f File) Load(context.Context) ([]byte, error) {
 
 // Replace implements Store. It locks a second file, because the first is replaced by a rename.
 func (f File) Replace(ctx context.Context, old, next []byte) (replaced bool, err error) {
-	lock, err := os.OpenFile(string(f)+".lock", os.O_RDWR|os.O_CREATE, 0o600)
+	name, err := durable.FollowLinks(string(f))
+	if err != nil {
+		return false, err
+	}
+	lock, err := os.OpenFile(name+".lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return false, err
 	}
@@ -134,9 +138,9 @@ func (f File) Replace(ctx context.Context, old, next []byte) (replaced bool, err
 	if err != nil {
 		return false, err
 	}
-	current, err := f.Load(ctx)
+	current, err := File(name).Load(ctx)
 	if err != nil || !bytes.Equal(current, old) {
 		return false, err
 	}
-	return true, durable.Replace(string(f), next, 0o600)
+	return true, durable.Replace(name, next, 0o600)
 }

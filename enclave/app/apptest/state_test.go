@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -314,4 +316,20 @@ func (s *stateSequence) takeOrRestoreSnapshot(i int) {
 		s.t.Fatalf("the newest copy fails after a restore: %v. The steps were %q", err, s.steps)
 	}
 	s.events["a restore"]++
+}
+
+// A release folder, or a guest's /var, has a link to the file on the persistent disk. The folder is made again at the next start.
+func TestStateBehindALinkSurvivesItsFolder(t *testing.T) {
+	t.Parallel()
+	ctx, keys := t.Context(), Keys(t, "orders")
+	target, link := filepath.Join(t.TempDir(), "counter"), filepath.Join(t.TempDir(), "counter")
+	add := func(data []byte) ([]byte, error) { return append(data, '+'), nil }
+	mustGet(keys.UpdateState(ctx, "counter", claviger.File(target), add))(t)
+
+	mustSucceed(t, os.Symlink(target, link))
+	want := mustGet(keys.UpdateState(ctx, "counter", claviger.File(link), add))(t)
+	mustSucceed(t, os.Remove(link), os.Symlink(target, link))
+	if got, err := keys.ReadState(ctx, "counter", claviger.File(link)); err != nil || string(got) != string(want) {
+		t.Errorf("the state reads %q, %.130v; want %q", got, err, want)
+	}
 }

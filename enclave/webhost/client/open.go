@@ -109,11 +109,15 @@ func (c *Config) ReadSender(file string) error {
 	if err != nil {
 		return err
 	}
-	c.State, err = readLimited(file+SenderMemory, maxState)
+	stateFile, err := durable.FollowLinks(file + SenderMemory)
+	if err != nil {
+		return err
+	}
+	c.State, err = readLimited(stateFile, maxState)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	c.Save = func(state []byte) error { return durable.Replace(file+SenderMemory, state, 0o600) }
+	c.Save = func(state []byte) error { return durable.Replace(stateFile, state, 0o600) }
 	c.Sender, err = mail.NewSender(ed25519.NewKeyFromSeed(seed))
 	return err
 }
