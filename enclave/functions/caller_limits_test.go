@@ -61,7 +61,6 @@ func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 		}
 		mustCall(t, client(owner), "echo")
 		c := client(other)
-		c.Once = true
 		mustCall(t, c, "echo")
 	})
 }

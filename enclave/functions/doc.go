@@ -23,7 +23,7 @@
 // A call runs at most once. It names a session of the running Host and an invocation id. A session remembers its ids, and
 // once a Host has forgotten a session, it refuses all calls that name it. So a replay is refused ([ErrDuplicate],
 // [ErrStaleSession]) by the same process, after a restart, and on another machine. This needs no write for each call. If
-// the session has ended, a [Client] encrypts the call again for a new one, unless [Client.Once] is set.
+// the session has ended, nobody can tell whether the call has run, so a client reports an unknown outcome.
 //
 // A call is one transaction. Its changes become durable together, after the function has returned and before the reply is
 // sent. A call that fails stores nothing. The calls of a project behave as if they ran one after the other, and are

@@ -22,7 +22,6 @@ func TestHostsLeave(t *testing.T) {
 		for range 4 {
 			callers.Go(func() {
 				c := s.balancedClient("p", "v1")
-				c.Once = true
 				for time.Now().Before(end) {
 					if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
 						t.Errorf("call with %v of the test left: %v", time.Until(end), err)

@@ -176,7 +176,7 @@ func (s *ledgerSite) listMachines() []*machine {
 func (s *ledgerSite) newClient(name string, send transportFunc) *Client {
 	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
 	target := Target{RuntimeKey: s.listMachines()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
-	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target, Once: true}
+	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target}
 }
 
 // newBalancer sends each request to the next machine that is not dead.

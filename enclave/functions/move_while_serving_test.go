@@ -56,7 +56,6 @@ func TestHostMovesWhileItServes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
 		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
-		c.Once = true
 		s.deployNext("idle", "v1", Settings{})
 		late := s.client("p", "v1") // created before the migration
 		m := wire.CallMessage{Session: wire.Session(s.firstHost().currentSession()), Invocation: wire.NewInvocation(), Args: args("count")}

@@ -141,7 +141,7 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 		s := newSite(t, 2)
 		c := s.deployNext("p", "v1", Settings{})
 		var held *http.Request
-		c.Once, c.HTTP = true, &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
+		c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if r.Method != http.MethodPost || held != nil {
 				return s.RoundTrip(r)
 			}

@@ -112,13 +112,12 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 	}
 }
 
-// A client without Once repeats a call after stale_session. So the owner's successor must not get a call that the owner may have run.
+// The owner's successor must not get a call that the owner may have run.
 func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 	inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
 		c := s.deployLedger("p", Settings{})
 		owner := s.findServingMachines(c)[0]
 		caller := s.newClient("p", s.listMachines()[(slices.Index(s.listMachines(), owner)+1)%3].deliverRequest)
-		caller.Once = false
 		mustCall(t, caller, "add", "first")
 		time.AfterFunc(longCall/2, func() { owner.fault.Store(dead) })
 		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {

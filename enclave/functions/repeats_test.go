@@ -177,46 +177,34 @@ func TestRestartMakesNoSecondCall(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
-	open := func(once bool) *Client {
-		c := w.client("p", "v1")
-		c.Once, c.HTTP = once, &http.Client{Transport: replayAfterRestart(t, w, func() {})}
-		return c
-	}
-	if err := (&Project{Client: open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
+	c := w.client("p", "v1")
+	c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() {})}
+	if err := (&Project{Client: c}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
 		t.Errorf("call that was replayed after a restart: %v, want ErrUnknown", err)
 	}
 	if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
 		t.Errorf(`one call has left %s, want "x"`, got)
 	}
-	// If a client retries and the retry is refused, the outcome of the first attempt is still unknown.
-	if _, err := open(false).Call(t.Context(), "putThenThrow", args("n", "y")); !errors.Is(err, ErrUnknown) {
-		t.Errorf("a refusal after a repetition: %v, want ErrUnknown", err)
-	}
 }
 
-// A runtime remembers accepted asynchronous calls across a restart, so a retry starts no second one.
+// The host replays an accepted asynchronous call after a restart. The call runs once, and its id still leads to the result.
 func TestRestartStartsNothingTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		for name, once := range map[string]bool{"a client that repeats": false, "a client that does not": true} {
-			w := newLocalTestHost(t)
-			w.deploy("p", "v1", 1)
-			c := w.client("p", "v1")
-			c.Once, c.HTTP = once, &http.Client{Transport: replayAfterRestart(t, w, func() { time.Sleep(time.Second) })}
-			id, err := c.Start(t.Context(), "add", args("n"))
-			if errors.Is(err, ErrUnknown) != once {
-				t.Errorf("%s: Start = %v, want ErrUnknown: %t", name, err, once)
-			}
-			if err != nil && !once {
-				t.Errorf("%s: Start = %v, want its retry to succeed", name, err)
-			}
-			synctest.Wait()
-			if _, err := c.Result(t.Context(), id); err != nil {
-				t.Errorf("%s: Result: %v", name, err)
-			}
-			if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
-				t.Errorf(`%s: one call has left %s, want "x"`, name, got)
-			}
+		w := newLocalTestHost(t)
+		w.deploy("p", "v1", 1)
+		c := w.client("p", "v1")
+		c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() { time.Sleep(time.Second) })}
+		id, err := c.Start(t.Context(), "add", args("n"))
+		if !errors.Is(err, ErrUnknown) {
+			t.Errorf("Start = %v, want ErrUnknown", err)
+		}
+		synctest.Wait()
+		if _, err := c.Result(t.Context(), id); err != nil {
+			t.Errorf("Result: %v", err)
+		}
+		if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
+			t.Errorf(`one call has left %s, want "x"`, got)
 		}
 	})
 }
@@ -242,7 +230,7 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 		}
 
 		c = w.client("p", "v1")
-		c.Once, c.HTTP = true, &http.Client{Transport: replayAfterRestart(t, w, func() {
+		c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() {
 			synctest.Wait()
 			w.deploy("p", "v2", 2)
 		})}

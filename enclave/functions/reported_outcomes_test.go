@@ -61,7 +61,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 				w := newLocalTestHost(t)
 				w.deploy("p", "v1", 1)
 				c := w.client("p", "v1")
-				c.Once, c.HTTP = true, &http.Client{Transport: host.of(handlerTransport{w.host.Handler()})}
+				c.HTTP = &http.Client{Transport: host.of(handlerTransport{w.host.Handler()})}
 				err := request.send(w, c)
 				synctest.Wait()
 				effect := request.effect(t, w)

@@ -290,7 +290,7 @@ func TestAsyncCallRunsOnceDespiteClockJumps(t *testing.T) {
 		})
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		c.Once, c.Target.Registered = true, true
+		c.Target.Registered = true
 		c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() {
 			synctest.Wait() // the call has run
 			ahead.Store(int64(records.ResultsKept + time.Hour))

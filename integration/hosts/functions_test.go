@@ -192,7 +192,7 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	}
 	target := site.projectTarget(t, owner, "ledger")
 	caller := func() *functions.Client {
-		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target, Once: true}
+		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target}
 	}
 	begin := time.Now()
 	retryUntilSuccess(t, func() error {

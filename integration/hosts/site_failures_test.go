@@ -148,7 +148,7 @@ func (s *daemonSite) testRestoredDatabase(t *testing.T) {
 	s.awaitReady(t)
 	c.AcceptOlderStateUnsafe()
 	err := add()
-	if errors.Is(err, functions.ErrStaleSession) { // a client with Once relies on a session for five seconds
+	if errors.Is(err, functions.ErrStaleSession) { // a client relies on a session for five seconds
 		err = add()
 	}
 	if err != nil && strings.Contains(err.Error(), string(functions.CodeStorageRolledBack)) {

@@ -31,7 +31,7 @@ func TestHAProxy(t *testing.T) {
 	var projects []*functions.Client
 	for i := range 20 {
 		target := s.deployProject(t, fmt.Sprint("project-", i), callsLedger, functions.Settings{}).Target
-		projects = append(projects, &functions.Client{Endpoint: endpoint, Target: target, Once: true})
+		projects = append(projects, &functions.Client{Endpoint: endpoint, Target: target})
 	}
 	// reading makes calls that read, and returns the hosts that have answered.
 	reading := func(c *functions.Client) (hosts []string) {

@@ -132,7 +132,7 @@ func (s *daemonSite) newClient(t testing.TB, project, code string) *functions.Cl
 		t.Fatal(err)
 	}
 	return &functions.Client{
-		Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Once: true,
+		Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute},
 		Target: functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(code))},
 	}
 }
@@ -211,7 +211,7 @@ func (s *daemonSite) runOutage(t *testing.T, name string, during func(*outageRep
 	defer calling.Wait()
 	defer end()
 	for i := range 4 {
-		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
+		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
 		calling.Go(func() { d.calls.keepCalling(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
 	}
 	s.waitFor(t, "the first calls", func() bool { return d.calls.countAnswered() >= 4 })

@@ -66,7 +66,7 @@ func (a *callRecorder) startCallers(t *testing.T, c *functions.Client, name stri
 	ctx, cancel := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
 	for i := range 4 {
-		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
+		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
 		calling.Go(func() { a.keepCalling(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
 	}
 	return func() {

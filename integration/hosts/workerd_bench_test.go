@@ -134,7 +134,7 @@ func startClaviger(b *testing.B, w *testcluster.Cluster) (newCaller func(*testin
 	s.startHost(b, "fn", "", "")
 	target := s.deployProject(b, "scenes", clavigerFunctions, functions.Settings{}).Target
 	return func(b *testing.B) functionCaller {
-		c := &functions.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target, Once: true}
+		c := &functions.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target}
 		return func(function string) (json.RawMessage, error) {
 			result, err := c.Call(b.Context(), function, callArguments)
 			return result.Value, err

@@ -40,11 +40,7 @@ export interface Options {
 	memory?: Memory;
 	/** Refuses a host that stores the project without a rollback register in the cluster. Such a host could restore an older state. */
 	registered?: boolean;
-	/**
-	 * Prevents the client from retrying a call that may have run. A restarted runtime does not remember earlier calls, so it refuses a call
-	 * that has already run in the same way as a new one. With this option, that refusal is thrown as a CallError with an unknown outcome.
-	 * That also happens, rarely, with an honest host.
-	 */
+	/** Has no effect. The client never repeats a call that may have run. */
 	once?: boolean;
 	/** Default: the global fetch. */
 	fetch?: typeof fetch;
@@ -60,14 +56,11 @@ export interface CallOptions {
 const maxResponseSize = 6 << 20;
 const maxErrorSize = 64 << 10;
 
-/** How long a Client with the option once reuses a session. If the session ends within this time, a call fails. */
+/** How long a Client reuses a session. If the session ends within this time, a call fails. */
 const sessionMaxAgeMs = 5000;
 
 /** How long a Client reuses the key of a runtime under a policy, before it checks for a rotation. */
 const keyMaxAgeMs = 60_000;
-
-/** How often a call is sent while the enclave refuses its session. */
-const maxAttempts = 3;
 
 const revisionHeader = 'Claviger-Revision';
 
@@ -133,8 +126,6 @@ interface Call {
 	resultOf?: Bytes;
 	/** Set once the call may have reached a host. */
 	sent?: boolean;
-	/** Set once the call is retried with a new session. An earlier attempt may have run. */
-	repeated?: boolean;
 }
 
 /** Calls the functions of one project. Each call and its reply are end-to-end encrypted between this client and the enclave. */
@@ -163,8 +154,8 @@ export class Client {
 	}
 
 	/**
-	 * Runs a function with these arguments, which must be JSON values, and returns its result. A hostile host can make the function run
-	 * again by restarting the enclave at the right moment. If that matters, set the option once.
+	 * Runs a function with these arguments, which must be JSON values, and returns its result. The function runs at most once.
+	 * After an error, outcomeOf says whether it has taken effect, or that this is unknown.
 	 */
 	async call<T = unknown>(name: string, ...args: unknown[]): Promise<T> {
 		return this.callWith<T>({}, name, ...args);
@@ -173,7 +164,7 @@ export class Client {
 	/** Works like call, with options. */
 	async callWith<T = unknown>(options: CallOptions, name: string, ...args: unknown[]): Promise<T> {
 		const call = newCall(name, args);
-		const reply = await this.#sendWithRetries(options, call);
+		const reply = await this.#send(options, call);
 		return readResult<T>(reply, call, options);
 	}
 
@@ -194,7 +185,7 @@ export class Client {
 		const call = { ...newCall(name, args), isAsync: true };
 		const invocation = toHex(call.invocation);
 		try {
-			const reply = await this.#sendWithRetries({}, call);
+			const reply = await this.#send({}, call);
 			checkReply(reply, call, {});
 		} catch (e) {
 			if (e instanceof CallError && !e.unknown) throw e;
@@ -206,7 +197,7 @@ export class Client {
 	/** Returns the result of an asynchronous call, which is kept for a day. Until the call ends, this throws a CallError with the code "not_ended". */
 	async result<T = unknown>(invocation: string, options: CallOptions = {}): Promise<T> {
 		const call = { ...newCall('result', []), resultOf: fromHex(invocation, 16, 'an invocation') };
-		const reply = await this.#sendWithRetries(options, call);
+		const reply = await this.#send(options, call);
 		return readResult<T>(reply, call, options);
 	}
 
@@ -220,29 +211,22 @@ export class Client {
 		await seen.forget();
 	}
 
-	/** Sends a call and returns the enclave's reply. If the enclave refuses the session, the call is retried with a new one. */
-	async #sendWithRetries(options: CallOptions, call: Call): Promise<Message> {
+	/**
+	 * Sends a call and returns the enclave's reply. It never repeats the call. A restarted runtime does not remember earlier calls, so it
+	 * refuses a call that has already run in the same way as a new one.
+	 */
+	async #send(options: CallOptions, call: Call): Promise<Message> {
 		requireWebCrypto();
-		const asksForResult = call.resultOf !== undefined;
-		for (let attempt = 1; ; attempt++) {
-			const reply = await this.#sendAttempt(options, call).catch((e: unknown) => {
-				// A call that was never sent has not happened. But if a request for a result was not sent, the asynchronous call may have run.
-				if (e instanceof HostError && call.sent !== true && !asksForResult) throw e.notSent();
-				throw e;
-			});
-
-			// With stale_session, the enclave itself says that it has restarted, or that the session has expired.
-			const isStale = reply.get(ReplyField.Code) === 'stale_session';
-			const hasFetched = reply.get(ReplyField.Fetched) === true;
-			if (!isStale || hasFetched || attempt === maxAttempts) return reply;
-			this.#runtimeInfo = undefined;
-			// A request for a result changes nothing, so it is retried even with the option once.
-			if (this.#options.once === true && !asksForResult) return reply;
-			call.repeated = true;
-		}
+		const reply = await this.#sendInSession(options, call).catch((e: unknown) => {
+			// A call that was never sent has not happened. But if a request for a result was not sent, the asynchronous call may have run.
+			if (e instanceof HostError && call.sent !== true && call.resultOf === undefined) throw e.notSent();
+			throw e;
+		});
+		if (reply.get(ReplyField.Code) === 'stale_session') this.#runtimeInfo = undefined; // the next call asks for a new session
+		return reply;
 	}
 
-	async #sendAttempt(options: CallOptions, call: Call): Promise<Message> {
+	async #sendInSession(options: CallOptions, call: Call): Promise<Message> {
 		const [seen, runtime] = await unlessAborted(Promise.all([this.#getSeenStates(), this.#getRuntimeInfo()]), options.signal);
 		const { marks } = seen;
 		let revision = await this.#confirmRevision(options, call.name, runtime.revision);
@@ -414,7 +398,7 @@ export class Client {
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host’s runtime information is malformed');
 			return { session, revision };
 		};
-		const isExpired = this.#options.once === true && performance.now() - this.#runtimeInfoFetchedAt > sessionMaxAgeMs;
+		const isExpired = performance.now() - this.#runtimeInfoFetchedAt > sessionMaxAgeMs;
 		if (this.#runtimeInfo === undefined || isExpired) {
 			this.#runtimeInfoFetchedAt = performance.now();
 			this.#runtimeInfo = onFailure(this.#hosts.race(fetchInfo), () => { this.#runtimeInfo = undefined; });
@@ -482,9 +466,9 @@ function checkReply(reply: Message, call: Call, options: CallOptions): void {
 	const code = stringField(ReplyField.Code);
 	if (code === '') return;
 
-	// The refusal of a repeated call does not say whether an earlier attempt ran. For a request for a result, only a reply with a state is
-	// the stored outcome of the asynchronous call. Any other error is about the request itself.
-	const inconclusive = call.resultOf === undefined ? call.repeated === true : !reply.has(ReplyField.State);
+	// For a request for a result, only a reply with a state is the stored outcome of the asynchronous call. Any other error is about the
+	// request itself.
+	const inconclusive = call.resultOf !== undefined && !reply.has(ReplyField.State);
 	const fetched = reply.get(ReplyField.Fetched) === true;
 	throw new CallError(code, stringField(ReplyField.Message), stringField(ReplyField.Name), stringField(ReplyField.Stack), logs, fetched, inconclusive);
 }

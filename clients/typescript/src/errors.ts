@@ -39,7 +39,7 @@ export class CallError extends Error {
 		readonly logs: LogLine[],
 		/** The call has sent requests with fetch. Its changes were not stored, but other servers may have acted. */
 		readonly fetched = false,
-		/** The error does not settle the outcome, for example because an earlier attempt of the same call may have run. */
+		/** The error does not settle the outcome, because it concerns only the request for an asynchronous call's result. */
 		inconclusive = false,
 	) {
 		const prefix = exception === '' ? '' : `${exception}: `;

@@ -26,7 +26,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		const got = await work.then((v: unknown) => ({ answered: v }), (e: unknown) => e);
 		check(name, want(got), got);
 	};
-	const client = (change: Partial<{ cluster: string; deployment: Deployment; fetch: Fetch; once: boolean }> = {}) => new Client({ host, cluster, deployment, ...change });
+	const client = (change: Partial<{ cluster: string; deployment: Deployment; fetch: Fetch }> = {}) => new Client({ host, cluster, deployment, ...change });
 	const token = 'a token for checks', honest = client();
 
 	// The project accepts only the first token that it sees, so all runs use the same one.
@@ -141,29 +141,21 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const coloured: Fetch = () => Promise.resolve(new Response(JSON.stringify({ code: 'x\u001b[2J', detail: `\u202e\u0007${'é'.repeat(5000)}` }), { status: 500 }));
 	await refused('a host that writes to a terminal', (e) => e instanceof HostError && e.code === 'x?[2J' && /^\?\?é{1000,1100} \(reported/.test(e.message), client({ fetch: coloured }).call('list', token));
 
-	// The enclave refuses a forged session. The client retries a few times with a new session.
+	// The enclave refuses a forged session. That looks like a restart, so the call may have run, and the client does not repeat it.
 	let asked = 0;
 	const falsely = (times: number): Fetch => async (url, init) => {
 		const response = await fetch(url, init);
 		if (!address(url).endsWith(`/v1/runtime?project=${deployment.project_id}`)) return response;
 		return ++asked <= times ? json({ ...await response.json() as object, session: btoa('s'.repeat(16)) }, response.headers) : response;
 	};
-	const list = await client({ fetch: falsely(1) }).call<string[]>('list', token);
-	check('after a false session', list.length === 2 && asked === 2, { list, asked });
-	await refused('nothing but false sessions', (e) => e instanceof CallError && e.code === 'stale_session', client({ fetch: falsely(1000) }).call('list', token));
-
-	// Where a call must not happen twice, the client does not repeat one that may have run.
 	let sent = 0;
-	asked = 0;
 	const falseOnce = falsely(1);
-	const careful = client({ once: true, fetch: (url, init) => { if (init?.method === 'POST') sent++; return falseOnce(url, init); } });
+	const careful = client({ fetch: (url, init) => { if (init?.method === 'POST') sent++; return falseOnce(url, init); } });
 	await refused('a call that may have run', (e) => e instanceof CallError && e.code === 'stale_session' && e.unknown && sent === 1, careful.call('list', token));
 	const afterwards = await careful.call<string[]>('list', token);
 	check('the call after it', afterwards.length === 2 && sent === 2, { afterwards, sent });
 	await refused('a refusal', (e) => e instanceof CallError && !e.unknown, careful.call('nothing'));
-	asked = 0;
-	await refused('a refusal of a repeated call', (e) => e instanceof CallError && e.code === 'function_not_found' && e.unknown, client({ fetch: falsely(1) }).call('nothing'));
-	await refused('an asynchronous call that may have been accepted', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ once: true, fetch: falsely(1000) }).start('list', token));
+	await refused('an asynchronous call that may have been accepted', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ fetch: falsely(1000) }).start('list', token));
 	const busyFor = (method: string): Fetch => (url, init) => (init?.method ?? 'GET') === method ? Promise.resolve(new Response('{"code":"busy"}', { status: 503 })) : fetch(url, init);
 	await refused('busy before the call was sent', (e) => outcomeOf(e) === 'not_happened', client({ fetch: busyFor('GET') }).call('list', token));
 	await refused('an unauthenticated busy response', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));

@@ -20,7 +20,7 @@ export async function run({ cluster, deployment }: Setting, site: string): Promi
 		check(name, Array.isArray(got) && got.length > 0, got);
 	};
 
-	const memory = kept(), open = new Client({ host, cluster, deployment, memory, once: true }), idle = new Client({ host, cluster, deployment });
+	const memory = kept(), open = new Client({ host, cluster, deployment, memory }), idle = new Client({ host, cluster, deployment });
 	await open.call('add', token, `site ${Math.random()}`, 'ada', 'hunter2');
 	await lists('before the rotation', idle);
 	const saved = memory.text ?? '', statement = await (await fetch(`${host}/v1/runtime/key`)).text();

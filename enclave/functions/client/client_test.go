@@ -149,11 +149,10 @@ func TestCallThatHasFetchedIsNotRepeated(t *testing.T) {
 	}
 }
 
-// A client with Once does not retry after CodeOutdated, because a newer runtime with the same key may have run the call.
+// A client does not retry after CodeOutdated, because a newer runtime with the same key may have run the call.
 func TestOnceHoldsForAnOlderRuntime(t *testing.T) {
 	t.Parallel()
 	f, c := newFake(t, wire.ReplyMessage{Code: CodeOutdated})
-	c.Once = true
 	if _, err := c.Call(t.Context(), "pay", []byte("[]")); OutcomeOf(err) != OutcomeUnknown || len(f.requests) != 2 {
 		t.Errorf("call = %v after the requests %v, want an unknown outcome after 2 requests", err, f.requests)
 	}

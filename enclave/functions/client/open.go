@@ -61,7 +61,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 	target.RuntimeKey = key.PublicKey
 	target.KeyVersion = key.Version.Counter
 
-	c := &Client{Endpoint: o.Host, Target: target, Once: true}
+	c := &Client{Endpoint: o.Host, Target: target}
 	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, target.Runtime) }
 	c.sharedState().keyCache.fetchedAt = time.Now() // the key is fresh, so the first call need not ask again
 	return &Project{c}, nil

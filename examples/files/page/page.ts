@@ -18,7 +18,7 @@ async function connect(): Promise<Client> {
 	const setting = await (await fetch('setting.json')).json() as Setting;
 	// The host could undo a "take back" with older data. registered and memory make the client refuse that.
 	const memory = { load: () => localStorage.getItem('files'), save: (text: string) => { localStorage.setItem('files', text); } };
-	return new Client({ ...setting, registered: true, once: true, memory });
+	return new Client({ ...setting, registered: true, memory });
 }
 
 async function send(method: string, path: string, body: BodyInit | null = null): Promise<Response> {

@@ -251,7 +251,6 @@ func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Targe
 	return &functions.Client{
 		Endpoint: host,
 		Target:   to,
-		Once:     true,
 		HTTP:     &http.Client{Transport: hostTransport{&f.cluster, http.DefaultTransport}},
 		AskKey:   askKey,
 	}, nil

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Clients with Once cannot retry a call. So even a busy host must accept a replaced session for as long as clients cache it
+// Clients cannot retry a call. So even a busy host must accept a replaced session for as long as clients cache it
 // (AskAgain).
 func TestSessionOutlastsBusyClients(t *testing.T) {
 	const callsPerSecond = 50_000

@@ -2,7 +2,7 @@ package wire
 
 import "time"
 
-// AskAgain is how long a client that has set Client.Once uses a session before it asks the host for a new one. If the session
+// AskAgain is how long a client uses a session before it asks the host for a new one. If the session
 // ends within this time, a call fails.
 const AskAgain = 5 * time.Second
 
