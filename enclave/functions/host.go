@@ -118,6 +118,8 @@ func (h *Host) newPool() *project.Pool {
 		Local:    h.local,
 		Calls:    h.calls,
 		Opened:   func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
+
+		ShowWorkerLogs: cfg.ShowWorkerLogsUnsafe,
 	})
 }
 

@@ -1,10 +1,13 @@
 package functions
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -33,14 +36,19 @@ export default {
 	},
 };`
 
+func buildWorker(t *testing.T, source string) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "index.js"), []byte(source), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return string(must(bundle.Build(bundle.Options{Dir: dir, Entry: "index.js", Minify: true, Worker: &bundle.Worker{}})).Code)
+}
+
 // TestWorkersBesideWorkerd in cmd/claviger/internal/fn has many more cases.
 func TestWorkersAnswerAsUnderWorkerd(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "index.js"), []byte(workerProbes), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	code := string(must(bundle.Build(bundle.Options{Dir: dir, Entry: "index.js", Worker: &bundle.Worker{}})).Code)
+	code := buildWorker(t, workerProbes)
 	w := newLocalTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
 	w.deploy("p", code, 1)
 	ask := func(name string) (string, http.Header) {
@@ -64,5 +72,66 @@ func TestWorkersAnswerAsUnderWorkerd(t *testing.T) {
 	// workerd compresses the body. Removing the header instead is correct too, as is done for gzip.
 	if got, header := ask("brotli"); got == "plain" && header.Get("Content-Encoding") != "" {
 		t.Errorf("a plain body has Content-Encoding: %s", header.Get("Content-Encoding"))
+	}
+}
+
+func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
+	t.Parallel()
+	const apiKey = "sk-live-4711"
+	code := buildWorker(t, `export default { fetch(request) {
+		console.log('`+apiKey+`');
+		if (request.url.endsWith('/throw')) throw Object.assign(new Error('`+apiKey+`'), { name: '`+apiKey+`' });
+		return new Response('ok');
+	} };`)
+	ctx := t.Context()
+	w := newTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	must(w.client("p", code).DeployWith(ctx, w.owner, "p", []byte(code), 1, Settings{Logs: LogsOwner}))
+	request := func(path string) []byte {
+		return fmt.Appendf(nil, `[{"worker":1,"method":"GET","url":"http://localhost%s"}]`, path)
+	}
+	wantNoDiagnostics := func(name, path string, result Result, err error) {
+		t.Helper()
+		refused, threw := errors.AsType[*CallError](err)
+		if threw != (path == "/throw") || (!threw && err != nil) {
+			t.Fatalf("%s %s: unexpected outcome: %v", name, path, err)
+		}
+		if len(result.Logs) > 0 {
+			t.Errorf("%s %s: the caller reads the log %v", name, path, result.Logs)
+		}
+		if threw && (refused.Code != CodeScript || len(refused.Logs) > 0 || refused.Stack != "" || strings.Contains(err.Error(), apiKey)) {
+			t.Errorf("%s %s: the caller reads %+v, want only a script error", name, path, *refused)
+		}
+	}
+	awaitResult := func(c *Client, id Invocation) (Result, error) {
+		for {
+			result, err := c.Result(ctx, id)
+			if !errors.Is(err, ErrPending) {
+				return result, err
+			}
+			runtime.Gosched()
+		}
+	}
+
+	for _, name := range []string{"after the deployment", "after a restart"} {
+		for _, path := range []string{"/", "/throw"} {
+			result, err := w.client("p", code).Call(ctx, "fetch", request(path))
+			wantNoDiagnostics(name, path, result, err)
+		}
+		w.restart()
+	}
+
+	// A stored result stays without diagnostics when an ordinary function replaces the worker.
+	c := w.client("p", code)
+	c.Target.TellOwner = true
+	id := must(c.Start(ctx, "fetch", request("/throw")))
+	result, err := awaitResult(c, id)
+	wantNoDiagnostics("asynchronous call", "/throw", result, err)
+	w.deploy("p", "export const f = () => 1;", 2)
+	result, err = c.Result(ctx, id)
+	wantNoDiagnostics("result after another deployment", "/throw", result, err)
+
+	entries := must(c.OwnerLog(ctx, w.owner, "p", 0))
+	if len(entries) != 1 || entries[0].Message != apiKey || len(entries[0].Logs) != 1 {
+		t.Errorf("the owner's log has %+v, want the asynchronous call with its exception and its log", entries)
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Response is the HTTP response of a worker, with the call's log. Its Body is already in memory.
+// Response is the HTTP response of a worker. Its Body is already in memory. It has a log only in local tests, because
+// function hosts do not show a worker's log to callers.
 type Response struct {
 	*http.Response
 	Logs          []LogLine
@@ -42,7 +43,7 @@ type workerMessage struct {
 // project's limits for arguments and results.
 //
 // Every Response comes from the worker, even one with status 500. A refusal by the runtime and an uncaught exception are
-// returned as errors, as for Call.
+// returned as errors, as for Call, but without the exception's message and stack.
 func (c *Client) Fetch(req *http.Request) (*Response, error) {
 	args, err := workerArguments(req, min(cmp.Or(c.Target.Arguments, MaxArgs), MostArgs))
 	if err != nil {

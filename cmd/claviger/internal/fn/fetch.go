@@ -13,7 +13,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
-	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
 // fetchFlags holds the flags that describe an HTTP request. They are named as in curl.
@@ -30,7 +29,8 @@ func fnFetchCommand(s *cli.Streams) *cobra.Command {
 	var keyFile string
 	cmd := &cobra.Command{
 		Use: "fetch PATH", Short: "Send an HTTP request to a worker with end-to-end encryption",
-		Long: `Encrypts a request as 'claviger fn call' does, and prints the response body. The worker's log goes to standard error.
+		Long: `Encrypts a request as 'claviger fn call' does, and prints the response body.
+Callers see neither the worker's log nor its exceptions. The owner reads them with 'claviger fn logs'.
 
 The exit code is 0 for any HTTP status, unless you pass --fail. A refusal by the runtime or an uncaught exception is an
 error. Redirects are not followed.`,
@@ -56,12 +56,7 @@ error. Redirects are not followed.`,
 			if err != nil {
 				return f.reportFailedCall(s, err, trace, &seen)
 			}
-			var logs []engine.LogLine
-			for _, line := range response.Logs {
-				logs = append(logs, engine.LogLine(line))
-			}
-			defer f.adviseOnLogs(s, logs)
-			return withOutcome(request.printResponse(s, response, tracedLogs(trace, logs)), nil)
+			return withOutcome(request.printResponse(s, response), nil)
 		},
 	}
 	f.registerFlags(s, cmd)
@@ -148,23 +143,18 @@ func (r *fetchFlags) headerLines(s *cli.Streams) (lines []string, _ error) {
 	return lines, nil
 }
 
-func (r *fetchFlags) printResponse(s *cli.Streams, response *client.Response, logs []engine.LogLine) error {
+func (r *fetchFlags) printResponse(s *cli.Streams, response *client.Response) error {
 	body, _ := io.ReadAll(response.Body) // the body is in memory, so reading cannot fail
-	if !s.JSON {
-		printLogs(s.Err, logs, response.LogsTruncated)
-	}
 	if r.fail && response.StatusCode >= http.StatusBadRequest {
 		return fmt.Errorf("the worker has answered with status %d", response.StatusCode)
 	}
 	if s.JSON {
 		return s.PrintJSON(struct {
-			Status    int              `json:"status"`
-			Headers   http.Header      `json:"headers"`
-			Body      []byte           `json:"body_base64"`
-			Outcome   client.Outcome   `json:"outcome"`
-			Logs      []engine.LogLine `json:"logs,omitempty"`
-			Truncated bool             `json:"logs_truncated,omitempty"`
-		}{response.StatusCode, response.Header, body, client.OutcomeHappened, logs, response.LogsTruncated})
+			Status  int            `json:"status"`
+			Headers http.Header    `json:"headers"`
+			Body    []byte         `json:"body_base64"`
+			Outcome client.Outcome `json:"outcome"`
+		}{response.StatusCode, response.Header, body, client.OutcomeHappened})
 	}
 	var head strings.Builder
 	if r.include {

@@ -89,6 +89,8 @@ func startLocal(ctx context.Context, runtime string, source *fnCode, settings fu
 		Largest:           maxLimits,
 		Python:            []string{r.dir},
 		Egress:            egress.New(egress.Config{Permissions: egress.Permissions{Plain: allowed, Private: allowed}}),
+
+		ShowWorkerLogsUnsafe: true,
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.close())

@@ -82,7 +82,9 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		}
 		_, isRefusal := err.(*wire.CallError)
 		c.needsRestart = c.optimistic && isRefusal
-		return c.refusalReply(p.refusalFor(err))
+		// Stored code can fail to load. It may be a worker, and the caller has not been admitted yet.
+		return withoutDiagnostics(c.refusalReply(p.refusalFor(err)),
+			"the deployed code throws an exception when it is loaded; its owner sees the cause when deploying it again")
 	}
 	c.current = current
 	defer current.release()
@@ -105,7 +107,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 
 	// 4. A request for a job's result needs no further checks, because the job records the code that its caller expected.
 	if len(c.Result) > 0 {
-		return jobResult(ctx, current.store, c.Result)
+		return current.forCaller(jobResult(ctx, current.store, c.Result))
 	}
 
 	// 5. Check what the caller expects of the deployment, and the limits that the owner has set.
@@ -140,7 +142,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	if logForOwner && !c.needsRestart {
 		p.log.add(logEntry(c.Function, c.Code, reply, p.pool.clock(), time.Since(start), c.caller))
 	}
-	return reply
+	return current.forCaller(reply)
 }
 
 // acquireDeployment returns the current deployment, after checking that the store has not been rolled back. The result

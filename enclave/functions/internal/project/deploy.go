@@ -85,6 +85,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, afreshOrder
 		return d.failureReply(err)
 	}
 	d.installed.Deployment = d.stored
+	d.installed.Code = d.Code
 	p.setCurrent(newDeployed(p.store, m.Deployment, &d.installed, program, free))
 	p.store.images.saveImage(program, bundle, took)
 	p.store.moving = d.incomingMove != nil

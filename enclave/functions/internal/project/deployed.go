@@ -33,6 +33,7 @@ type deployed struct {
 	settings     wire.Settings
 	keyPrefix    string // the prefix of the store keys that its functions use
 	program      Program
+	isWorker     bool
 	closeProgram func()
 	egress       *egress.Project // nil if functions cannot fetch
 	callers      callers.List
@@ -59,6 +60,7 @@ func newDeployed(store *storage, deployment wire.Deployment, installed *records.
 		settings:     settings,
 		keyPrefix:    records.Place(&settings, deployment.CodeHash),
 		program:      program,
+		isWorker:     isWorker(installed.Code),
 		closeProgram: closeProgram,
 		callers:      callers.New(settings.Callers),
 		secrets:      installed.Secrets,

@@ -484,7 +484,7 @@ func (r *jobRunner) completeJob(tx *persist.Tx, j *records.Job, reply *wire.Repl
 	now := r.clock()
 	scheduled := j.Schedule != ""
 	if !scheduled {
-		if err := records.PutResult(tx, j.ID, reply, now); err != nil {
+		if err := records.PutResult(tx, j.ID, r.current.forCaller(reply), now); err != nil {
 			return err
 		}
 	}
