@@ -121,6 +121,7 @@ func TestForgedDataIsSeen(t *testing.T) {
 	}
 	o.deployNext("good", codeOwnsData)
 	o.restartHost()
+	renewSession(t, demanding)
 	expectRefusal(t, demanding, CodePromise, "get", "admin")
 	demanding.Target.Codes = hashesOf("relay")
 	expectRefusal(t, demanding, CodePromise, "get", "admin")

@@ -86,7 +86,7 @@
 // internal/revision. The host states the runtime's revision in a header, and the caller sends only the fields of that
 // revision. The caller states its own revision in the encrypted request, and the runtime leaves later fields out of the
 // reply. Runtimes refuse unknown fields, so they never ignore a caller's requirement. The header proves nothing. If a host
-// makes its runtime look older, the client does without later features, or fails if it needs them ([ErrOutdated]).
+// makes its runtime look older, the client does without later features, or fails with [client.ErrOutdated].
 //
 // A signed or stored document, such as a [Deployment], is not adapted in this way. Its [Settings] have named members, and a
 // runtime refuses unknown ones.

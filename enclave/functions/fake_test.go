@@ -451,3 +451,10 @@ func expectRefusal(t testing.TB, c *Client, want Code, function string, list ...
 	}
 	return refusal
 }
+
+// renewSession makes a client fetch a new session if its own has ended, as it does by itself after a few seconds. It sends a
+// read-only order, which is retried, for a project that does not exist.
+func renewSession(t testing.TB, c *Client) {
+	t.Helper()
+	_, _ = c.OwnerLog(t.Context(), newOwnerKey(t), "absent", 0)
+}

@@ -115,6 +115,10 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 		}
 		return handlerTransport{o.host.Handler()}.RoundTrip(r)
 	})
+	// The first call names v1, which the session's host may still run. It teaches the client that v2 is deployed here.
+	if refused := expectRefusal(t, c, CodeStaleSession, "version"); OutcomeOf(refused) != OutcomeUnknown {
+		t.Errorf("the first call: %v, want an unknown outcome", refused)
+	}
 	if got := mustCall(t, c, "version"); got != `"v2"` {
 		t.Errorf(`version = %s, want "v2"`, got)
 	}

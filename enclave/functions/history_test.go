@@ -18,7 +18,8 @@ import (
 // rollbackHost is a host that a test can restart on snapshots of its disk. Its callers always reach the most recently started Host.
 type rollbackHost struct {
 	*testHost
-	files *persisttest.Files
+	files   *persisttest.Files
+	callers []*Client
 }
 
 func newRollbackHost(t *testing.T, change ...func(*Config)) *rollbackHost {
@@ -37,7 +38,16 @@ func (p *rollbackHost) RoundTrip(r *http.Request) (*http.Response, error) {
 func (p *rollbackHost) newCaller() *Client {
 	c := p.client("p", "v1")
 	c.HTTP = &http.Client{Transport: p}
+	p.callers = append(p.callers, c)
 	return c
+}
+
+// switchTo leads all callers to another Host, and lets them fetch its session.
+func (p *rollbackHost) switchTo(host *Host) {
+	p.host = host
+	for _, c := range p.callers {
+		renewSession(p.t, c)
+	}
 }
 
 // snapshotDisk returns what the disk has now.
@@ -51,6 +61,7 @@ func (p *rollbackHost) restartOnDisk(files *persisttest.Files) {
 	}
 	p.files, p.cfg.Files = files, files
 	p.startHost()
+	p.switchTo(p.host)
 }
 
 // expectRollbackDetected checks that all kinds of requests of c fail with ErrOlderState before any function runs: reads, writes, calls without
@@ -477,7 +488,7 @@ func TestConflicts(t *testing.T) {
 
 	winner := p.host
 	before := marksOf(c)
-	p.host = loser
+	p.switchTo(loser)
 	for range 2 { // the conflict shows first at the register, and then when the store reopens
 		expectRefusal(t, c, CodeStorageRolledBack, "put", "a", "3")
 	}
@@ -485,7 +496,7 @@ func TestConflicts(t *testing.T) {
 	if is, ok := loser.pool.Marks.Open(wire.ProjectID(p.projectID("p")), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
 		t.Errorf("the caller's state is %x, want only the unchanged state %x", is, was)
 	}
-	p.host = winner
+	p.switchTo(winner)
 	checkResult(t, mustCall(t, c, "get", "a"), `"2"`)
 
 	// A swap with an unknown outcome is resolved when the store reopens.
@@ -510,10 +521,10 @@ func TestHostsWithoutCommonData(t *testing.T) {
 	p.deploy("p", "v1", 1)
 	two := p.host
 	for _, host := range []*Host{one, two, one} {
-		p.host = host
+		p.switchTo(host)
 		mustCall(t, c, "echo")
 	}
 	mustCall(t, c, "get", "a")
-	p.host = two
+	p.switchTo(two)
 	p.expectRollbackDetected(c, "other data")
 }

@@ -22,7 +22,7 @@ func TestExactLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: wire.Speaks}, 1)
+	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: wire.Speaks}, wire.OldestRuntime)
 	if err != nil {
 		t.Fatal(err)
 	}

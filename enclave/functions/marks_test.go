@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -12,11 +13,11 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// The untrusted host cannot turn off rollback detection by advertising a protocol revision from before marks. A mark is a state token: the
+// The untrusted host cannot turn off rollback detection by advertising an older protocol revision, or none. A mark is a state token: the
 // caller gets it with a reply, and sends it with later calls.
 func TestDowngradeKeepsRollbackDetection(t *testing.T) {
 	t.Parallel()
-	for _, says := range []string{"", "2", "5"} {
+	for _, says := range []string{"", strconv.Itoa(wire.OldestRuntime)} {
 		p := newRollbackHost(t)
 		c := p.newCaller()
 		c.HTTP.Transport = revisionOverride{p, says}
@@ -43,36 +44,6 @@ func (o revisionOverride) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 	}
 	return resp, err
-}
-
-// A runtime of revision 5 cannot read a caller's marks. Calls fail with ErrOutdated until the caller chooses to drop them.
-func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
-	t.Parallel()
-	w := newTestHost(t)
-	w.deploy("p", "v1", 1)
-	older := false
-	var c *Client
-	c = newInterceptedClient(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
-		if older && r.Method == http.MethodPost {
-			message, sealer := w.openRequest(t, r, c)
-			if m, err := wire.Decode[wire.CallMessage](message); err != nil || len(m.Seen) > 0 {
-				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(wire.CodeOutdated, "this runtime speaks revision 5")), wire.CallMessage{Reader: 5})
-				if err != nil {
-					t.Error(err)
-				}
-				writeJSON(rw, wire.ReplyDocument{Reply: reply})
-				return
-			}
-		}
-		honest.ServeHTTP(rw, r)
-	})
-	mustCall(t, c, "put", "a", "1")
-	older = true
-	if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrOutdated) {
-		t.Errorf("call with marks to a runtime of revision 5: %v, want ErrOutdated", err)
-	}
-	c.AcceptOlderStateUnsafe()
-	checkResult(t, mustCall(t, c, "get", "a"), `"1"`)
 }
 
 // A client that imports another's exported state detects the same rollbacks. Invalid states are rejected.

@@ -54,6 +54,9 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 
 // admitDeployment checks the signature, the owner and the quotas, before any of the code is evaluated.
 func (h *Host) admitDeployment(ctx context.Context, id wire.ProjectID, m *wire.DeployMessage) *wire.CallError {
+	if m.Revision() < wire.OldestDeployer {
+		return wire.Refuse(wire.CodeBadBundle, "the deployment comes from an outdated client; upgrade the claviger command or the Go module, and deploy again")
+	}
 	d := &m.Deployment
 	if refused := wire.VerifyOwner(d, id, h.cfg.Runtime, m.Code); refused != nil {
 		return refused

@@ -123,6 +123,7 @@ func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {
 			t.Errorf("the owner has died during the call: %v, want an unknown outcome", err)
 		}
+		renewSession(t, caller)
 		if got := readLedger(t, caller); !slices.Equal(got, []string{"first"}) {
 			t.Errorf(`the ledger has %q, want only "first"`, got)
 		}

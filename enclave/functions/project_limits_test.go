@@ -29,6 +29,7 @@ func TestLimitsOfAProject(t *testing.T) {
 	runner.given = engine.Limits{}
 	o.restartHost()
 	c.HTTP.Transport = o
+	renewSession(t, c)
 	mustCall(t, c, "echo")
 	given(raised)
 	// These limits are valid, but exceed what the operator allows.
@@ -48,6 +49,7 @@ func TestLimitsOfAProject(t *testing.T) {
 	}
 	o.restartHost()
 	c.HTTP.Transport = o
+	renewSession(t, c)
 	c.Target.Arguments = 2 << 20
 	if got := mustCall(t, c, "echo", long); len(got) != len(long)+4 {
 		t.Errorf("echo returned %d bytes, want %d", len(got), len(long)+4)

@@ -236,21 +236,17 @@ func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
 	})
 }
 
-// The untrusted host could advertise an old revision, so that the client's deletion names no copy. The runtime accepts such a
-// deletion only from a client that is really that old.
+// The untrusted host could redirect a deletion that names no copy, so the runtime refuses it from a client of any revision.
 func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.firstHost().currentSession()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
-		for _, c := range []struct {
-			reader  uint64 // the protocol revision that the client states in its signed order
-			deletes bool
-		}{{wire.SinceMoves, false}, {wire.SinceMoves - 1, true}} {
-			m.Reader, m.Invocation = c.reader, wire.NewInvocation()
+		for _, reader := range []uint64{wire.Speaks, wire.OldestRuntime - 1} {
+			m.Reader, m.Invocation = reader, wire.NewInvocation()
 			m.Signature = ed25519.Sign(s.old.owner, m.Signed(testRuntime))
 			sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(s.old.firstHost().PublicKey())), wire.OrderInfo(testRuntime), nil, must(wire.Codec.Marshal(m)))
 			s.requireNoError(err)
-			if err := must(wire.OpenReply(opener, must(s.old.firstHost().Order(t.Context(), sealed)))).Err(); (err == nil) != c.deletes {
-				t.Errorf("deletion that names no copy, from a client of revision %d: %v, want success: %t", c.reader, err, c.deletes)
+			if err := must(wire.OpenReply(opener, must(s.old.firstHost().Order(t.Context(), sealed)))).Err(); err == nil {
+				t.Errorf("deletion that names no copy, from a client of revision %d: it has succeeded", reader)
 			}
 		}
 	})

@@ -12,31 +12,16 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/integration/internal/testcluster"
-	"github.com/claviger/claviger/internal/revision"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// TestRotationEndsAMove checks that a key rotation invalidates an unfinished migration that uses the mover script, the method for older
-// hosts. A revoked build might know that script's token. The owner must be able to undo the migration and start a new one.
-func TestRotationEndsAMove(t *testing.T) {
-	testtier.Long(t)
-	t.Parallel()
-	rotateDuringMigration(t, true)
-}
-
-// TestMoveGoesOnAfterARotation checks that an unfinished migration between current hosts can be resumed after a key rotation.
+// TestMoveGoesOnAfterARotation checks that an unfinished migration can be resumed after a key rotation.
 func TestMoveGoesOnAfterARotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	rotateDuringMigration(t, false)
-}
-
-// rotateDuringMigration interrupts 'fn move' between two hosts, rotates the keys, and then completes the migration. With byScript, the destination
-// appears to have an old API revision, so the command falls back to the mover script.
-func rotateDuringMigration(t *testing.T, byScript bool) {
 	w := testcluster.New(t)
 	w.StartNode("a", "--genesis")
 	alice := governtest.New(1)
@@ -66,18 +51,9 @@ func rotateDuringMigration(t *testing.T, byScript bool) {
 		t.Fatal(err)
 	}
 	proxy := httputil.NewSingleHostReverseProxy(target)
-	proxy.ModifyResponse = func(r *http.Response) error {
-		if byScript {
-			r.Header.Set(revision.Header, "10")
-		}
-		return nil
-	}
 	var orders atomic.Int32
 	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.Header.Del("Upgrade") // the proxy could not inspect calls on an upgraded connection
-		isCompletion := strings.HasSuffix(r.URL.Path, "/complete")
-		isOrder := !byScript && r.URL.Path == "/v1/orders"
-		if isCompletion || (isOrder && orders.Add(1) == 3) { // the third order has the first page of data
+		if r.URL.Path == "/v1/orders" && orders.Add(1) == 3 { // the third order has the first page of data
 			http.Error(w, "the network fails", http.StatusBadGateway)
 			return
 		}
@@ -94,13 +70,7 @@ func rotateDuringMigration(t *testing.T, byScript bool) {
 	w.WriteFile("rotate.sig", string(alice.Sign(govern.Namespace, statement)))
 	w.Claviger("policy", "submit", "rotate.json", "rotate.sig", "--sim", "world.json")
 
-	if byScript {
-		fn(1, "has only a part of an earlier migration", "move", hosts[1], "--from", hosts[0])
-		fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
-		fn(0, "", "delete", hosts[1], "passwords")
-	} else {
-		fn(1, "project_elsewhere", "call", hosts[0], "list", `"my long token"`)
-	}
+	fn(1, "project_elsewhere", "call", hosts[0], "list", `"my long token"`)
 	fn(0, "", "move", hosts[1], "--from", hosts[0])
 	fn(0, "hunter2", "call", hosts[1], "get", `"my long token"`, `"example.org"`)
 }

@@ -64,17 +64,9 @@ const keyMaxAgeMs = 60_000;
 
 const revisionHeader = 'Claviger-Revision';
 
-const firstRevision = 1;
-const clientRevision = 9;
-
-// The revisions of the protocol that introduced each feature.
-const sinceReaderField = 2;
-const sinceDataPromises = 3;
-const sinceCallerKeys = 4;
-const sinceOwnerLogs = 4;
-const sinceAsynchronousCalls = 4;
-const sinceStates = 6;
-const sinceRegisters = 6;
+/** The protocol revision of this client, and the oldest one of a runtime that it supports. */
+const clientRevision = 11;
+const oldestRuntime = 11;
 
 /** The CBOR keys of wire.CallMessage. */
 const enum CallField {
@@ -142,8 +134,6 @@ export class Client {
 
 	/** The newest known version of the runtime's key. */
 	#keyVersion: number;
-	/** The revision that the runtime itself has proved to support, whatever its host reports. */
-	#provenRevision = firstRevision;
 
 	constructor(options: Options) {
 		checkOptionTypes(options);
@@ -229,41 +219,12 @@ export class Client {
 	async #sendInSession(options: CallOptions, call: Call): Promise<Message> {
 		const [seen, runtime] = await unlessAborted(Promise.all([this.#getSeenStates(), this.#getRuntimeInfo()]), options.signal);
 		const { marks } = seen;
-		let revision = await this.#confirmRevision(options, call.name, runtime.revision);
-		if (marks.length > 0) {
-			if (revision === firstRevision) throw runtimeOutdated('rollback detection');
-			// The host could report a lower revision to disable rollback detection. So the client assumes that the runtime supports it, and
-			// leaves it to the runtime to refuse the call.
-			revision = Math.max(revision, sinceStates);
-		}
-
-		const message = this.#encodeCall(runtime.session, call, revision, marks);
+		const message = this.#encodeCall(runtime, call, marks);
 		call.sent = true;
 		const reply = await this.#exchange(options, call.name, message);
 		const newMark = reply.get(ReplyField.State);
 		if (newMark instanceof Uint8Array) await seen.replace(marks, new Uint8Array(newMark));
 		return reply;
-	}
-
-	/**
-	 * Returns the revision for which to encode a call. A host could falsely report the first revision, whose replies have no state marks.
-	 * So the client tests that claim with a call for a session that does not exist. A runtime of the first revision cannot parse this call,
-	 * and later ones refuse it with another code.
-	 */
-	async #confirmRevision(options: CallOptions, name: string, reported: number): Promise<number> {
-		const revision = Math.max(reported, this.#provenRevision);
-		if (revision > firstRevision) return revision;
-
-		const probe = new Map<number, Value>([
-			[CallField.Session, new Uint8Array(16)],
-			[CallField.Invocation, newCall(name, []).invocation],
-			[CallField.Args, utf8('[]')],
-			[CallField.Reader, clientRevision],
-		]);
-		const reply = await this.#exchange(options, name, encode(probe));
-		const code = reply.get(ReplyField.Code);
-		if (code !== 'bad_arguments' && code !== 'project_not_found') this.#provenRevision = sinceReaderField;
-		return this.#provenRevision;
 	}
 
 	/**
@@ -318,34 +279,25 @@ export class Client {
 		}
 	}
 
-	/** Encodes a call for a runtime of this revision. It throws if the call needs a feature that the revision does not have. */
-	#encodeCall(session: Bytes, call: Call, revision: number, marks: string[]): Bytes {
+	#encodeCall({ session }: RuntimeInfo, call: Call, marks: string[]): Bytes {
 		const { deployment, key, registered } = this.#options;
 		const { data, continues = [], logs } = deployment;
-		const requireRevision = (min: number, feature: string) => {
-			if (revision < min) throw runtimeOutdated(feature);
-		};
-
-		const message = new Map<number, Value>([[CallField.Session, session], [CallField.Invocation, call.invocation], [CallField.Args, call.args]]);
-		if (revision >= sinceReaderField) message.set(CallField.Reader, clientRevision);
+		const message = new Map<number, Value>([
+			[CallField.Session, session],
+			[CallField.Invocation, call.invocation],
+			[CallField.Args, call.args],
+			[CallField.Reader, clientRevision],
+		]);
 		if (data !== undefined && data !== 'project') {
-			requireRevision(sinceDataPromises, 'promises about data');
 			message.set(CallField.Promise, data);
 			if (continues.length > 0) message.set(CallField.Trusted, continues.map(parseTrustedCode));
 		}
-		if (key !== undefined) {
-			requireRevision(sinceCallerKeys, 'keys of callers');
-			message.set(CallField.Key, fromHex(key.trim(), 32, 'a caller’s key'));
-		}
-		if (logs === 'owner' && revision >= sinceOwnerLogs) message.set(CallField.TellOwner, true);
-		if (call.isAsync === true || call.resultOf !== undefined) requireRevision(sinceAsynchronousCalls, 'asynchronous calls');
+		if (key !== undefined) message.set(CallField.Key, fromHex(key.trim(), 32, 'a caller’s key'));
+		if (logs === 'owner') message.set(CallField.TellOwner, true);
 		if (call.isAsync === true) message.set(CallField.Later, true);
 		if (call.resultOf !== undefined) message.set(CallField.Result, call.resultOf);
 		if (marks.length > 0) message.set(CallField.Seen, marks.map(fromBase64));
-		if (registered === true) {
-			requireRevision(sinceRegisters, 'registers');
-			message.set(CallField.Registered, true);
-		}
+		if (registered === true) message.set(CallField.Registered, true);
 		return encode(message);
 	}
 
@@ -394,8 +346,11 @@ export class Client {
 			const response = await this.#fetchFromHost(`${url}/v1/runtime${query}${separator}project=${project}`, signal);
 			const body = await readJSON(response, maxResponseSize);
 			const session = fromBase64(body.session);
-			const revision = Number(response.headers.get(revisionHeader) ?? firstRevision);
+			const revision = Number(response.headers.get(revisionHeader) ?? oldestRuntime); // a gateway may have removed the header
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host’s runtime information is malformed');
+			if (revision < oldestRuntime) {
+				throw new HostError('runtime_outdated', 'the function host is too old; ask its operator to upgrade it to 0.14.0', response.status);
+			}
 			return { session, revision };
 		};
 		const isExpired = performance.now() - this.#runtimeInfoFetchedAt > sessionMaxAgeMs;
@@ -442,8 +397,6 @@ async function onFailure<T>(work: Promise<T>, cleanUp: () => void): Promise<T> {
 }
 
 const asString = (value: unknown, fallback = ''): string => typeof value === 'string' ? value : fallback;
-
-const runtimeOutdated = (feature: string) => new HostError('runtime_outdated', `the runtime does not support ${feature}; ask the operator to update it`, 0);
 
 /** Parses an entry of Deployment.continues. A hash of zeros stands for "project". */
 const parseTrustedCode = (entry: string): Bytes => entry === 'project' ? new Uint8Array(32) : parseHash(entry, 'a code hash');

@@ -156,6 +156,12 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	check('the call after it', afterwards.length === 2 && sent === 2, { afterwards, sent });
 	await refused('a refusal', (e) => e instanceof CallError && !e.unknown, careful.call('nothing'));
 	await refused('an asynchronous call that may have been accepted', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ fetch: falsely(1000) }).start('list', token));
+	const ofRevision10: Fetch = async (url, init) => {
+		const response = await fetch(url, init), headers = new Headers(response.headers);
+		headers.set('Claviger-Revision', '10');
+		return new Response(response.body, { status: response.status, headers });
+	};
+	await refused('an old host', (e) => e instanceof HostError && e.outcome === 'not_happened' && e.message.includes('upgrade it'), client({ fetch: ofRevision10 }).call('list', token));
 	const busyFor = (method: string): Fetch => (url, init) => (init?.method ?? 'GET') === method ? Promise.resolve(new Response('{"code":"busy"}', { status: 503 })) : fetch(url, init);
 	await refused('busy before the call was sent', (e) => outcomeOf(e) === 'not_happened', client({ fetch: busyFor('GET') }).call('list', token));
 	await refused('an unauthenticated busy response', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));

@@ -24,6 +24,8 @@ export async function run(setting: Setting): Promise<{ checks: number; failed: s
 		const response = await fetch(`${setting.host}/test/${does}`, { method: 'POST' });
 		if (!response.ok) throw new Error(await response.text());
 	};
+	// After a restart, the first call of each client is refused for its session. The function does not exist, so nothing runs.
+	const renewSessions = (...clients: Client[]) => Promise.allSettled(clients.map((c) => c.call('absent')));
 	const kept = (): Memory & { text: string | undefined } => ({ text: undefined, load() { return this.text; }, save(text) { this.text = text; } });
 	const token = 'a token for checks', memory = kept(), taken = kept();
 	const client = new Client({ ...setting, memory }), reader = new Client(setting);
@@ -35,10 +37,11 @@ export async function run(setting: Setting): Promise<{ checks: number; failed: s
 	const list = await reader.call<string[]>('list', token);
 	check('list', list.length === 2, list);
 	await host('restart');
+	await renewSessions(client, reader);
 	const again = await Promise.all([client, reader, new Client({ ...setting, memory })].map((c) => c.call<string[]>('list', token)));
 	check('after a restart', again.every((l) => l.length === 2), again);
 
-	// A host that makes its runtime look like one of the first release, from the beginning.
+	// A host that hides its runtime's revision.
 	const plain = new Client({ ...setting, fetch: async (url, init) => {
 		const response = await fetch(url, init), headers = new Headers(response.headers);
 		headers.delete('Claviger-Revision');
@@ -47,6 +50,7 @@ export async function run(setting: Setting): Promise<{ checks: number; failed: s
 	await plain.call('list', token);
 
 	await host('put-back');
+	await renewSessions(client, reader, plain);
 	await notices('a call that reads', reader.call('list', token));
 	await notices('a call that writes', add(client, 'three'));
 	await notices('an asynchronous call', client.start('list', token));

@@ -187,8 +187,7 @@ func SignDeployment(owner crypto.Signer, project, runtime string, code []byte, s
 	return wire.SignDeployment(owner, project, runtime, code, sequence)
 }
 
-// SignDeploymentWith is like SignDeployment, and also signs settings. Runtimes that predate settings refuse such a
-// deployment with ErrOutdated.
+// SignDeploymentWith is like SignDeployment, and also signs settings.
 func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byte, sequence uint64, settings Settings) (Deployment, error) {
 	return wire.SignDeploymentWith(owner, project, runtime, code, sequence, settings)
 }

@@ -20,7 +20,7 @@ const (
 //
 //   - An unencrypted response proves nothing, so its outcome is unknown.
 //   - A call that fails after it has used fetch has stored nothing, but other servers may have acted. Its outcome is
-//     unknown. Runtimes before revision 9 do not report the use of fetch.
+//     unknown.
 //   - For Start, OutcomeHappened means that the runtime has accepted the call. For Result, the outcome is that of the
 //     started call.
 //   - The untrusted host can replay a refused deployment until one with the same or a higher sequence number is deployed.

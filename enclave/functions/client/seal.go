@@ -7,7 +7,6 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
-	"github.com/claviger/claviger/internal/revision"
 )
 
 // Result holds a function's return value and its log.
@@ -18,14 +17,12 @@ type Result struct {
 }
 
 // SealCall encrypts a call of one function with its arguments, a JSON array, under a fresh invocation id. The call runs at
-// most once, even if it is sent twice. Every runtime either understands the call, or answers that the runtime is too old for
-// Target.Promise.
+// most once, even if it is sent twice.
 //
 // The call is for Target.Code only. It accepts the project's data in any state, because only a Client detects a rollback.
 func SealCall(t Target, session Session, function string, args []byte) (sealed []byte, reply *CallOpener, err error) {
-	needs, _ := revision.Of(t.withRequirements(wire.CallMessage{})) // the lowest protocol revision that can express the call
 	m := wire.CallMessage{Session: session, Invocation: wire.NewInvocation(), Args: args}
-	return sealCall(t, function, m, needs, nil)
+	return sealCall(t, function, m, wire.OldestRuntime, nil)
 }
 
 // sealCall encrypts a call for a runtime with the given protocol revision. If a mail.Line is given, the call reuses its key
@@ -86,11 +83,9 @@ func resultOf(m *wire.ReplyMessage, kind wire.RequestKind) (Result, error) {
 	return Result{Value: m.Value, Logs: wire.UnpackLogs(m.Logs), LogsTruncated: m.Truncated}, nil
 }
 
-// SealDeployment encrypts a signed deployment and its code to a runtime. Every runtime either understands the deployment, or
-// answers that the runtime is too old for the settings.
+// SealDeployment encrypts a signed deployment and its code to a runtime.
 func SealDeployment(runtimeKey []byte, d Deployment, code []byte) (sealed []byte, reply *DeployOpener, err error) {
-	needs, _ := revision.Of(d) // the lowest protocol revision that can express the deployment
-	return sealDeployment(runtimeKey, wire.DeployMessage{Deployment: d, Code: code}, needs)
+	return sealDeployment(runtimeKey, wire.DeployMessage{Deployment: d, Code: code}, wire.OldestRuntime)
 }
 
 func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtimeRevision uint64) (sealed []byte, reply *DeployOpener, err error) {

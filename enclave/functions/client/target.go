@@ -22,19 +22,18 @@ type Target struct {
 	// Arguments is the project's limit for the arguments of a call, in bytes. Zero means MaxArgs.
 	Arguments int64
 	// Codes are further code versions that the caller trusts, such as the next one. A Client calls whichever of Code and Codes
-	// is deployed. Runtimes before revision 3 do not say which that is, so they get calls for Code only.
+	// is deployed.
 	Codes []CodeHash
 	// Promise is the weakest Settings.Data that the caller accepts: DataCode or DataSealed. The deployed code must then have
 	// inherited data only from the versions in Codes, where the zero CodeHash means the data that all code of the project
-	// shares. An empty Promise and DataProject require nothing. Runtimes that do not support promises are refused with ErrOutdated.
+	// shares. An empty Promise and DataProject require nothing.
 	Promise string
 	// Key is the caller's key of CallerKeySize bytes, for a project that lists its callers.
 	Key []byte
 	// TellOwner lets the project's owner read the logs and errors of the calls, if the owner has asked for that with
-	// Settings.Logs. Runtimes before revision 4 never show them to the owner.
+	// Settings.Logs.
 	TellOwner bool
 	// Registered refuses a host that keeps the project without a rollback register in the cluster, and so could roll it back.
-	// Runtimes that do not support this requirement are refused with ErrOutdated.
 	Registered bool
 }
 

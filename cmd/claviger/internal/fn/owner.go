@@ -168,8 +168,7 @@ func (o *ownerSession) deleteProject(ctx context.Context, project, copyName stri
 					"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, nothingChanged, shellWord(found.Name))
 		}
 		copyName = found.Name
-		// An outdated runtime cannot describe its copy. The deletion then goes ahead without a copy's name.
-		if err != nil && !errors.Is(err, client.ErrOutdated) {
+		if err != nil {
 			return client.Deleted{}, outcomeError{err, client.OutcomeNotHappened}
 		}
 	}

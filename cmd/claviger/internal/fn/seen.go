@@ -97,15 +97,10 @@ func (m *seenState) writeIfChanged(c *client.Client) error {
 	return nil
 }
 
-// withRollbackAdvice appends a remedy to err if the call failed because the host's data is, or may be, rolled back.
+// withRollbackAdvice appends a remedy to err if the call failed because the host's data is rolled back.
 func (m *seenState) withRollbackAdvice(err error) error {
-	switch {
-	case errors.Is(err, client.ErrOlderState):
+	if errors.Is(err, client.ErrOlderState) {
 		return fmt.Errorf("%w\nNothing ran. The function host's operator must restore the latest data. If it was lost and you accept that, call with --%s",
-			err, acceptFlag)
-	case errors.Is(err, client.ErrOutdated) && m.content != nil:
-		return fmt.Errorf(
-			"%w\nA newer runtime has answered before, and this older one cannot prove that its data is current. To trust it anyway, call with --%s",
 			err, acceptFlag)
 	}
 	return err

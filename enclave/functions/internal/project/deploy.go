@@ -16,13 +16,6 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// These are the protocol revisions at which the engine's behavior changed. Code that an older client deploys keeps the
-// old behavior, because its owner has tested it that way.
-const (
-	StrictSince = 7 // older clients get engine.Bundle.Lenient
-	OrderSince  = 8 // older clients get engine.Bundle.ByCodePoint
-)
-
 var (
 	// errLoad wraps a failure to load code. Stored code can stop loading, for example because limits were lowered. In that
 	// case the owner can still deploy again.
@@ -120,9 +113,6 @@ func (d *pendingDeployment) engineBundle() engine.Bundle {
 	return engine.Bundle{
 		Code:        d.Code,
 		Limits:      engineLimits(d.settings.Limits, d.project.pool.Largest),
-		Lenient:     d.Revision() < StrictSince,
-		ByCodePoint: d.Revision() < OrderSince,
-		WithoutEnv:  d.Revision() < wire.SinceSecrets,
 		Owner:       string(d.Deployment.Owner),
 		Interpreter: func() ([]byte, error) { return d.interpreter, nil },
 	}
@@ -278,18 +268,15 @@ func (d *pendingDeployment) updateBeside(tx *persist.Tx, inBranch bool) (beside 
 	return beside, nil
 }
 
-// writeEngineOptions records which of the engine's newer behaviors apply to the deployment.
-func (d *pendingDeployment) writeEngineOptions(tx *persist.Tx) (err error) {
-	if d.Revision() >= StrictSince {
-		err = tx.Put([]byte(records.KeyStrict), records.SequenceMark(&d.Deployment))
-	}
-	if d.Revision() >= OrderSince {
-		err = errors.Join(err, tx.Put([]byte(records.KeyOrder), records.SequenceMark(&d.Deployment)))
-	}
-	if d.Revision() >= wire.SinceSecrets {
-		err = errors.Join(err, tx.Put([]byte(records.KeyEnv), records.SequenceMark(&d.Deployment)))
-	}
-	return err
+// writeEngineOptions records that the engine's current behavior applies to the deployment. Stored deployments without these
+// records keep the behavior that their owners have tested.
+func (d *pendingDeployment) writeEngineOptions(tx *persist.Tx) error {
+	mark := records.SequenceMark(&d.Deployment)
+	return errors.Join(
+		tx.Put([]byte(records.KeyStrict), mark),
+		tx.Put([]byte(records.KeyOrder), mark),
+		tx.Put([]byte(records.KeyEnv), mark),
+	)
 }
 
 // carryOverKeys reads the offset of the key version numbers (records.KeyShift) for the new code. It also records which keys

@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
+	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -107,7 +108,10 @@ func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	current := deployCode(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
-	if _, err := (order{OrderMessage: &wire.OrderMessage{}, project: p, store: p.store}).deleteProject(t.Context()); err != nil {
+	found := must(records.Read(t.Context(), p.store.Map, func(tx *persist.Tx) (*transfer.Copy, error) { return transfer.Read(tx, p.store.keyID) }))
+	const sameRuntime = true
+	deletion := &wire.OrderMessage{Move: &wire.MoveOrder{Copy: found.Describe(transfer.Seals{}, sameRuntime).Name}}
+	if _, err := (order{OrderMessage: deletion, project: p, store: p.store}).deleteProject(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	late := &records.Job{Function: "f", Code: current.CodeHash, ID: wire.NewInvocation(), TellOwner: true}

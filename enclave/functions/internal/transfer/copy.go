@@ -21,7 +21,7 @@ const (
 	// keyRecord is the store key of the moveRecord. It is not a system key, so every software release deletes it with the
 	// project.
 	keyRecord = "move"
-	// prefixScript is used by the script that migrates projects on older runtimes. Under this prefix the script keeps its own
+	// prefixScript is used by the script with which earlier commands migrated projects. Under this prefix the script keeps its own
 	// entries, and also the project's entries that it hides. Any such entry shows that a migration by script is in progress.
 	prefixScript = records.PrefixUser + "\U0010FFFFclaviger/moved/"
 	// maxLabel bounds the combined length of a migration's id and host, in bytes.

@@ -47,8 +47,7 @@ func SignDeployment(owner crypto.Signer, project, runtime string, code []byte, s
 	return SignDeploymentWith(owner, project, runtime, code, sequence, Settings{})
 }
 
-// SignDeploymentWith is like SignDeployment, and also signs settings. Runtimes that predate settings refuse such a
-// deployment with ErrOutdated.
+// SignDeploymentWith is like SignDeployment, and also signs settings.
 func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byte, sequence uint64, settings Settings) (Deployment, error) {
 	pub, ok := owner.Public().(ed25519.PublicKey)
 	if !ok {

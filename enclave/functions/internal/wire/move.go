@@ -1,8 +1,5 @@
 package wire
 
-// SinceMoves is the first protocol revision in which runtimes migrate projects, and a deletion names the copy to delete.
-const SinceMoves = 11
-
 // The orders (signed commands of the owner) that migrate a project to another host. Each carries a MoveOrder.
 const (
 	OrderCopy    = "copy"    // describes the host's copy of the project
@@ -13,8 +10,7 @@ const (
 	OrderThaw    = "thaw"    // lets the old copy serve again
 )
 
-// MoveOrder is the part of an order that concerns one copy of a project. A runtime before SinceMoves cannot parse it, and
-// answers CodeOutdated.
+// MoveOrder is the part of an order that concerns one copy of a project.
 type MoveOrder struct {
 	Copy    string `cbor:"1,keyasint,omitempty"` // Copy.Name; every other copy refuses the order
 	ID      string `cbor:"2,keyasint,omitempty"` // the id of the migration that this order starts
@@ -34,7 +30,7 @@ const (
 	RoleThawed   Role = "thawed"   // the migration was abandoned, and this copy serves again
 	RoleArriving Role = "arriving" // some pages of data have not been imported yet
 	RoleArrived  Role = "arrived"  // all pages have been imported
-	RoleScript   Role = "script"   // the copy has entries of the script that migrates projects between older runtimes
+	RoleScript   Role = "script"   // the copy has entries of an unfinished migration by the script of an earlier command
 	RoleDeleted  Role = "deleted"  // only the sequence number is left
 )
 

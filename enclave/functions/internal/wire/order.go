@@ -121,20 +121,6 @@ func SignOrder(owner crypto.Signer, runtime string, session Session, m OrderMess
 	return m, nil
 }
 
-// Needs returns the protocol revision that a host must have before a client sends it this order. It ignores a MoveOrder,
-// because an older host may relay such an order to a newer one.
-func (m *OrderMessage) Needs() uint64 {
-	switch m.Do {
-	case OrderAdopt:
-		return 5 // the revision that added OrderMessage.Key
-	case OrderHistory, OrderInherit:
-		return SinceStates
-	case OrderSecrets, OrderPutSecrets, OrderDeleteSecrets:
-		return SinceSecrets
-	}
-	return 4 // the revision that added orders
-}
-
 // LogEntry is a call in the owner's log.
 type LogEntry struct {
 	Number       uint64    `json:"number"` // increases with each entry

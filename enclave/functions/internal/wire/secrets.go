@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// SinceSecrets is the first protocol revision in which runtimes store secrets, and deployed code has the global env.
-const SinceSecrets = 10
-
 // Limits of a project's secrets.
 const (
 	MaxSecret      = 64 << 10  // bytes of one value
