@@ -71,6 +71,7 @@ func deployExample(t testing.TB, example string) *project {
 	failOnError(t, err)
 	client := &functions.Client{Endpoint: server.URL, Target: functions.Target{
 		RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code), Promise: functions.DataSealed,
+		NoFreshnessUnsafe: true,
 	}}
 	_, err = client.DeployWith(t.Context(), owner, "example", code, 1, functions.Settings{Data: functions.DataSealed})
 	failOnError(t, err)

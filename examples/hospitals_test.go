@@ -47,6 +47,7 @@ func deployHospitals(t *testing.T, names ...string) (callers map[string]*project
 	}
 	as := func(to functions.Target, key []byte) *project {
 		to.Key = key
+		to.NoFreshnessUnsafe = true
 		return &project{t, &functions.Project{Client: &functions.Client{Endpoint: server.URL, Target: to}}}
 	}
 	keyOf := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, functions.CallerKeySize) }

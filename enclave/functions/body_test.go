@@ -222,7 +222,7 @@ func TestUnreadRepliesHoldNoPermit(t *testing.T) {
 				Endpoint: "http://host", HTTP: &http.Client{Transport: &http.Transport{
 					DialContext: func(context.Context, string, string) (net.Conn, error) { return c, nil },
 				}},
-				Target: Target{RuntimeKey: h.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode(code)},
+				Target: Target{RuntimeKey: h.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode(code), NoFreshnessUnsafe: true},
 			}
 		}
 		unread := dial()

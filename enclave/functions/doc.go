@@ -77,8 +77,8 @@
 // # Rollback protection
 //
 // With [Config.Registers], the untrusted host cannot restore an older copy of a project's files, or delete them and replay
-// an old deployment. Without registers, a [Client] still detects data that is older than it has seen ([ErrOlderState]), and
-// callers who pin a code hash detect old code. New callers and schedules detect neither.
+// an old deployment. Clients refuse a project with data that has no register. A client also detects data that is
+// older than it has seen ([client.ErrOlderState]), for example after a backup was accepted.
 //
 // # Versions of the protocol
 //

@@ -405,6 +405,7 @@ func (w *testHost) client(project, code string) *Client {
 	w.t.Helper()
 	target := w.target
 	target.Project, target.Code = w.projectID(project), HashCode([]byte(code))
+	target.NoFreshnessUnsafe = w.cfg.NoFreshnessUnsafe
 	if w.server == nil {
 		return &Client{Endpoint: "http://local", HTTP: &http.Client{Transport: handlerTransport{w.host.Handler()}}, Target: target}
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -238,7 +239,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 		w.restart()
 		expectRefusal(t, w.client("p", "v2"), CodeStorageRolledBack, "echo")
 	}
-	// Callers can refuse a store that never had a register.
+	// Callers refuse a store that never had a register, unless they accept that explicitly.
 	w.cfg.Files = persisttest.NewFiles()
 	w.restart()
 	w.deploy("p", "v2", 1)
@@ -246,6 +247,47 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	strict = w.client("p", "v2")
 	strict.Target.Registered = true
 	expectRefusal(t, strict, CodePromise, "echo")
+}
+
+// A second process with an empty disk and no registers must not serve a project from its beginning, whatever revision its host states.
+func TestCallersDemandARegister(t *testing.T) {
+	t.Parallel()
+	o := newProjectOwner(t)
+	o.deployNext("v1", Settings{})
+	for _, says := range []string{"", strconv.Itoa(wire.OldestRuntime), strconv.Itoa(wire.Speaks)} {
+		c := o.client("p", "v1")
+		c.Target.NoFreshnessUnsafe = false
+		c.HTTP.Transport = revisionOverride{o, says}
+		expectRefusal(t, c, CodePromise, "put", "a", "1")
+		if _, err := c.Start(t.Context(), "put", args("a", "1")); !errors.Is(err, ErrPromise) {
+			t.Errorf("revision %q: Start = %v, want ErrPromise", says, err)
+		}
+	}
+	if ran := o.runner.ran.Load(); ran != 0 {
+		t.Errorf("%d functions ran, want 0", ran)
+	}
+
+	// A project without data needs no register, but only a caller who requires that can know it.
+	c := o.deployNext("v2", Settings{Data: DataNone})
+	c.Target.NoFreshnessUnsafe = false
+	expectRefusal(t, c, CodePromise, "echo")
+	c.Target.Promise = DataNone
+	mustCall(t, c, "echo")
+}
+
+// Only a caller who sets Registered pays for a read of the register, and so detects a process that another has overtaken.
+func TestRegisteredCallDetectsAnOutdatedProcess(t *testing.T) {
+	t.Parallel()
+	p := newRollbackHost(t, withRegisters)
+	outdated := p.host
+	p.cfg.Files = p.snapshotDisk()
+	p.startHost()
+	mustCall(t, p.newCaller(), "put", "a", "1")
+	p.switchTo(outdated)
+	c := p.newCaller()
+	mustCall(t, c, "echo")
+	c.Target.Registered = true
+	expectRefusal(t, c, CodeStorageRolledBack, "echo")
 }
 
 // advisingRegister is a rollback register that gives advice on how to accept an old state.

@@ -38,7 +38,10 @@ export interface Options {
 	key?: string;
 	/** Stores the newest state that was seen, to detect a rollback across page loads. By default, only this Client remembers that state. */
 	memory?: Memory;
-	/** Refuses a host that stores the project without a rollback register in the cluster. Such a host could restore an older state. */
+	/**
+	 * Makes the runtime ask the cluster before each call whether it has the newest data. That also detects an outdated process that the
+	 * host keeps running. Even without it, a call is refused unless the project's data has a rollback register.
+	 */
 	registered?: boolean;
 	/** Has no effect. The client never repeats a call that may have run. */
 	once?: boolean;
@@ -65,8 +68,11 @@ const keyMaxAgeMs = 60_000;
 const revisionHeader = 'Claviger-Revision';
 
 /** The protocol revision of this client, and the oldest one of a runtime that it supports. */
-const clientRevision = 11;
+const clientRevision = 12;
 const oldestRuntime = 11;
+
+/** The revision that added CallField.SkipConfirmation. */
+const revisionWithoutConfirmation = 12;
 
 /** The CBOR keys of wire.CallMessage. */
 const enum CallField {
@@ -82,6 +88,7 @@ const enum CallField {
 	Result = 10,
 	Seen = 11,
 	Registered = 12,
+	SkipConfirmation = 13,
 }
 
 /** The CBOR keys of wire.ReplyMessage. */
@@ -279,7 +286,7 @@ export class Client {
 		}
 	}
 
-	#encodeCall({ session }: RuntimeInfo, call: Call, marks: string[]): Bytes {
+	#encodeCall({ session, revision }: RuntimeInfo, call: Call, marks: string[]): Bytes {
 		const { deployment, key, registered } = this.#options;
 		const { data, continues = [], logs } = deployment;
 		const message = new Map<number, Value>([
@@ -297,7 +304,9 @@ export class Client {
 		if (call.isAsync === true) message.set(CallField.Later, true);
 		if (call.resultOf !== undefined) message.set(CallField.Result, call.resultOf);
 		if (marks.length > 0) message.set(CallField.Seen, marks.map(fromBase64));
-		if (registered === true) message.set(CallField.Registered, true);
+		const needsRegister = data !== 'none'; // the runtime enforces that promise
+		if (registered === true || needsRegister) message.set(CallField.Registered, true);
+		if (registered !== true && needsRegister && revision >= revisionWithoutConfirmation) message.set(CallField.SkipConfirmation, true);
 		return encode(message);
 	}
 

@@ -33,8 +33,12 @@ type Target struct {
 	// TellOwner lets the project's owner read the logs and errors of the calls, if the owner has asked for that with
 	// Settings.Logs.
 	TellOwner bool
-	// Registered refuses a host that keeps the project without a rollback register in the cluster, and so could roll it back.
+	// Registered makes the runtime ask the cluster before each call whether it has the newest data. That also detects an outdated
+	// process that the host keeps running. Even without it, a call is refused unless the project's data has a rollback register.
 	Registered bool
+	// NoFreshnessUnsafe accepts a host that keeps the project without a rollback register, and so can roll it back or reset it. It is
+	// for tests without a cluster. Registered overrides it.
+	NoFreshnessUnsafe bool
 }
 
 // withRequirements returns m with the caller's key and requirements added.
@@ -45,7 +49,9 @@ func (t *Target) withRequirements(m wire.CallMessage) wire.CallMessage {
 	}
 	m.Key = t.Key
 	m.TellOwner = t.TellOwner
-	m.Registered = t.Registered
+	needsRegister := t.Promise != DataNone && !t.NoFreshnessUnsafe // the runtime enforces the promise
+	m.Registered = t.Registered || needsRegister
+	m.SkipConfirmation = needsRegister && !t.Registered
 	return m
 }
 

@@ -102,7 +102,7 @@ type fnFlags struct {
 	envFile string // the .env file with the secrets for local runs
 	local   bool   // the code runs only in this process
 
-	registered   bool // calls require a rollback register; see functions.Target
+	registered   bool // the cluster confirms the state for each call; see client.Target
 	hasCallerKey bool // calls are made with a caller key
 
 	deployedHash functions.CodeHash // the code hash that calls pin; zero in commands that make no calls

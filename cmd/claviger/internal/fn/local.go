@@ -138,6 +138,8 @@ func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, 
 			Project:    id,
 			Code:       functions.HashCode(code),
 			Arguments:  settings.Limits.Arguments,
+
+			NoFreshnessUnsafe: true, // there is no cluster
 		},
 	}
 	if _, err := c.DeployWith(ctx, r.owner, project, code, firstSequence, localSettings(settings)); err != nil {

@@ -67,7 +67,6 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	call("list", `["another token"]`, `"code":"script_error"`)
 	call("missing", "[]", `"code":"function_not_found"`)
 	call("a/b", "[]", `"outcome":"not_happened"`)
-	f.startFnProxy("--registered")("list", token, `"outcome":"not_happened"`)
 
 	// A second host serves a copy of the data, which becomes outdated. Proxies and commands share the newest state that they have seen, so
 	// all of them detect the rollback.
@@ -76,6 +75,7 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	defer f.stopHost(old)
 	callOld := f.startFnProxy("--host", old.URL)
 	callOld("list", token, `{"value":["example.org"],`)
+	f.startFnProxy("--registered")("list", token, `{"value":["example.org"],`)
 	call("add", strings.Replace(entry, ".org", ".com", 1), `"outcome":"happened"`)
 	callOld("list", token, `"code":"older_state"`)
 	if _, errs := f.runFn(1, "call", "--host", old.URL, "list", "my long token"); !strings.Contains(errs, "older_state") {

@@ -18,7 +18,6 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -27,12 +26,11 @@ import (
 // functionHosts is a simulated cluster on which a test starts function hosts. The hosts' files and the project "pw" are in
 // subdirectories of dir, so a test can copy the files and roll a host back.
 type functionHosts struct {
-	t             *testing.T
-	dir           string
-	env           []string
-	cluster       *simsite.Cluster
-	host          *simsite.FunctionHost // the one that was started last
-	withRegisters bool                  // new hosts use rollback registers
+	t       *testing.T
+	dir     string
+	env     []string
+	cluster *simsite.Cluster
+	host    *simsite.FunctionHost // the one that was started last
 }
 
 func newFunctionHosts(t *testing.T) *functionHosts {
@@ -57,8 +55,7 @@ func newFunctionHosts(t *testing.T) *functionHosts {
 // startHost starts a host on the files in a directory.
 func (f *functionHosts) startHost(machine, files string) *simsite.FunctionHost {
 	f.t.Helper()
-	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler),
-		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.withRegisters }) // without registers, only the client can detect a rollback
+	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler))
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -81,6 +78,26 @@ func (f *functionHosts) copyFiles(from, to string) {
 	}
 }
 
+// writeOperatorKey returns the name of a file with the operator's key.
+func (f *functionHosts) writeOperatorKey() string {
+	f.t.Helper()
+	name := filepath.Join(f.dir, "operator.key")
+	if err := os.WriteFile(name, fmt.Appendf(nil, "%x\n", f.cluster.Operator.Seed()), 0o600); err != nil {
+		f.t.Fatal(err)
+	}
+	return name
+}
+
+// acceptFiles lets the operator accept the outdated files of the last host. Only callers can then detect the rollback.
+func (f *functionHosts) acceptFiles() {
+	f.t.Helper()
+	_, refusal := f.runFn(1, "call", "--host", f.host.URL, "list", "my long token")
+	command := append(acceptCommandIn(f.t, refusal), "--key", f.writeOperatorKey())
+	if code, out, errs := runClaviger(f.t, f.env, command...); code != 0 {
+		f.t.Fatalf("accept the files: exit code %d, want 0: %s%s", code, out, errs)
+	}
+}
+
 // runFn runs 'claviger fn' on the project, checks that the exit code is want, and returns the output.
 func (f *functionHosts) runFn(want int, args ...string) (stdout, stderr string) {
 	f.t.Helper()
@@ -92,7 +109,7 @@ func (f *functionHosts) runFn(want int, args ...string) (stdout, stderr string) 
 	return stdout, stderr
 }
 
-// The commands remember the newest state of a project, and detect that a host without rollback registers serves older files.
+// The commands remember the newest state of a project, and detect older files even if the operators have accepted them.
 func TestCallsNoticeOldData(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -126,6 +143,7 @@ func TestCallsNoticeOldData(t *testing.T) {
 	f.stopHost(host)
 
 	host = f.startHost("one", "old")
+	f.acceptFiles()
 	out, errs := list(1)
 	if out != "" || !strings.Contains(errs, "older_state") || !strings.Contains(errs, "--"+acceptFlag) {
 		t.Errorf("call after the rollback: want no result, and older_state with the flag that accepts it, got: %s%s", out, errs)
@@ -201,6 +219,7 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 		case "/test/put-back":
 			f.stopHost(f.host)
 			f.startHost("one", "old")
+			f.acceptFiles()
 		default:
 			to, _ := url.Parse(f.host.URL)
 			httputil.NewSingleHostReverseProxy(to).ServeHTTP(w, r)
@@ -267,11 +286,7 @@ func TestRestoredProject(t *testing.T) {
 		t.Skip("there is no shell, which reads the command")
 	}
 	f := newFunctionHosts(t)
-	f.withRegisters = true
-	operator := filepath.Join(f.dir, "operator.key")
-	if err := os.WriteFile(operator, fmt.Appendf(nil, "%x\n", f.cluster.Operator.Seed()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	operator := f.writeOperatorKey()
 	host := f.startHost("one", "fn")
 	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)

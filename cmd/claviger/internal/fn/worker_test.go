@@ -128,7 +128,7 @@ func TestWorker(t *testing.T) {
 		}
 	})
 	t.Run("callers can call only fetch", func(t *testing.T) {
-		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "only a schedule"} {
+		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "script_error"} {
 			if _, err := c.Call(t.Context(), function, []byte("[]")); !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("call %s: got %v, want an error with %q", function, err, want)
 			}
@@ -144,7 +144,6 @@ func TestWorkerMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
-	f.withRegisters = true
 	from, to, dir := f.startHost("one", "fn"), f.startHost("two", "new"), filepath.Join(f.dir, "pw")
 	if code, _, errs := runClaviger(t, f.env, "fn", "init", dir, "--worker", "--host", from.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)

@@ -2,7 +2,6 @@ package project
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
@@ -98,9 +97,9 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		return c.refusalReply(current.checkExpectations(c.Code, noPromise, nil))
 	}
 
-	// 3. The caller can demand that the rollback register holds exactly this state.
+	// 3. Callers demand a rollback register, and can demand that it holds exactly this state.
 	if c.Registered {
-		if refused := c.confirmRegister(ctx); refused != nil {
+		if refused := c.checkRegister(ctx); refused != nil {
 			return wire.ReplyOf(refused)
 		}
 	}
@@ -206,14 +205,19 @@ func (c *call) admitCaller(d *deployed) (*callers.Use, *wire.CallError) {
 	return caller, caller.Begin()
 }
 
-// confirmRegister asks the cluster to confirm that the store's rollback register holds the store's current state.
-func (c *call) confirmRegister(ctx context.Context) *wire.CallError {
+// checkRegister refuses a store without a rollback register. Unless the caller waives that, it also asks the cluster to confirm that
+// the register holds the store's current state.
+func (c *call) checkRegister(ctx context.Context) *wire.CallError {
 	store := c.current.store
+	if !store.hasRegister {
+		return wire.Refuse(wire.CodePromise, "this host keeps the project without a rollback register, so it could roll the data back")
+	}
+	if c.SkipConfirmation {
+		return nil
+	}
 	switch err := store.Confirm(ctx); {
 	case err == nil:
 		return nil
-	case errors.Is(err, persist.ErrOptions): // the store was opened without a register
-		return wire.Refuse(wire.CodePromise, "the caller requires rollback protection, but this host keeps the project without a rollback register")
 	case store.mustReopen(err):
 		_ = c.project.closeStore(store) // the next call reopens the store, and reports what is wrong
 		return c.project.refusalFor(err)

@@ -42,6 +42,7 @@ type storage struct {
 	keyID           wire.ProjectID  // names the store's key and register; see package catalog
 	beside          bool            // the project has no data ("data: none"), and another site had it first; guarded by Project.mu
 	moving          bool            // this copy is stopped for a migration; guarded by Project.mu
+	hasRegister     bool            // the store was opened with a rollback register
 	opened          persist.Instant // an instant before the store's first transaction
 	images          *imageCache
 	grant           catalog.Grant // caches the store's quota usage
@@ -69,6 +70,7 @@ func openStorage(ctx context.Context, p *Project, mode catalog.Mode) (_ *storage
 	}
 	s.images = &imageCache{project: p, files: files, Keys: local.StoreKeys(s.keyID)}
 	o := p.site.Options(p.id, s.keyID, files)
+	s.hasRegister = o.Register != nil
 	o.Keys = s.images
 	o.Limits = persist.Limits{Store: local.ProjectBytes}
 
