@@ -53,11 +53,10 @@ type Config struct {
 	Address string
 	// Peers sends requests to the other Hosts. Default: a transport without a proxy.
 	Peers http.RoundTripper
-	// Registers returns the rollback register of a project's store. Each project needs its own. A nil result means that the
-	// cluster has no registers yet, and then only stores that never had one can be opened.
+	// Registers returns the rollback register of a project's store. Each project needs its own.
 	Registers func(ProjectID) persist.Register
 	// NoFreshnessUnsafe must be set if Registers is nil. It accepts that the untrusted host can roll back a project, including
-	// its deployment. Calls from clients that have seen a newer state are then refused.
+	// its deployment. It is for local tests, and only clients with Target.NoFreshnessUnsafe call such a Host.
 	NoFreshnessUnsafe bool
 	// ShowWorkerLogsUnsafe sends a worker's log and exceptions to its callers, like those of other functions. It is for local tests.
 	ShowWorkerLogsUnsafe bool

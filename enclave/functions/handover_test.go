@@ -274,7 +274,7 @@ func TestHandedProjectKeepsItsRegister(t *testing.T) {
 		e.restartAs(e.currentFiles(), e.policy)
 		mustCall(t, e.client("p", "v1"), "put", "tries left", "0")
 
-		e.hasRegisters = false // no_freshness_unsafe
+		e.hasRegisters = false
 		e.restartAs(kept, e.policy)
 		if got, err := e.client("p", "v1").Call(t.Context(), "get", args("tries left")); err == nil {
 			t.Errorf("a host without registers served the rolled-back value %s, want an error", got.Value)

@@ -249,6 +249,38 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	expectRefusal(t, strict, CodePromise, "echo")
 }
 
+// Daemons once stored projects without registers. Those projects open, and are protected from then on.
+func TestProjectsStoredWithoutRegistersOpen(t *testing.T) {
+	t.Parallel()
+	for name, table := range map[string]persist.Table{"files": nil, "database": new(persisttest.Table)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			files := persisttest.NewFiles()
+			w := newTestHost(t, func(c *Config) {
+				c.Files = files
+				if table != nil {
+					c.Table, c.Address = table, "http://host-0"
+				}
+			})
+			w.deploy("p", "v1", 1)
+			mustCall(t, w.client("p", "v1"), "put", "a", "1")
+			unprotected := files.Clone()
+
+			withRegisters(&w.cfg)
+			w.restart()
+			checkResult(t, mustCall(t, w.client("p", "v1"), "get", "a"), `"1"`)
+			mustCall(t, w.client("p", "v1"), "put", "a", "2")
+			w.restart()
+			checkResult(t, mustCall(t, w.client("p", "v1"), "get", "a"), `"2"`)
+			if table == nil {
+				w.cfg.Files = unprotected
+				w.restart()
+				expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "a")
+			}
+		})
+	}
+}
+
 // A second process with an empty disk and no registers must not serve a project from its beginning, whatever revision its host states.
 func TestCallersDemandARegister(t *testing.T) {
 	t.Parallel()

@@ -38,7 +38,7 @@ func migrateAndZeroBalance(t *testing.T, w *testHost) *persisttest.Table {
 	return old
 }
 
-// startWithoutRegisters starts a host with no_freshness_unsafe on the projects of a database.
+// startWithoutRegisters starts a host with NoFreshnessUnsafe on the projects of a database.
 func startWithoutRegisters(t *testing.T, w *testHost, table *persisttest.Table) (*testHost, *fixedVersionTable) {
 	shown := &fixedVersionTable{Table: table.Clone()}
 	if err := shown.Remove(t.Context(), catalog.HostsStore); err != nil {

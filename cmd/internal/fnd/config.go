@@ -59,9 +59,7 @@ type Config struct {
 	Owners []string `yaml:"owners"`
 	// OpenToAnyOwner accepts deployments from anybody, up to the limits. Owners must be empty.
 	OpenToAnyOwner bool `yaml:"open_to_any_owner"`
-	// NoFreshnessUnsafe keeps projects without rollback registers in the cluster. Anybody with access to the files can then roll
-	// them back, including their deployments, and only callers who have seen a newer state notice. In return, each call that
-	// changes data saves a round trip to the cluster.
+	// NoFreshnessUnsafe must be false. The untrusted host writes this file, so no setting may turn rollback protection off.
 	NoFreshnessUnsafe bool `yaml:"no_freshness_unsafe"`
 	// Limits bound the resources that all projects together may use.
 	Limits Limits `yaml:"limits"`
@@ -199,6 +197,11 @@ func (c *Config) CheckValues() error {
 	}
 	if err := daemon.Address("listen.admin", c.Listen.Admin); err != nil {
 		return err
+	}
+	if c.NoFreshnessUnsafe {
+		return daemon.At("no_freshness_unsafe", fmt.Errorf(
+			"%w: no_freshness_unsafe is no longer supported, because the host could reset any project with it: delete the line, and existing projects get rollback registers",
+			daemon.ErrConfig))
 	}
 	if c.MaxCalls < 0 || c.MaxCalls > 4096 {
 		return daemon.At("max_calls", fmt.Errorf("%w: max_calls %d: write 1 to 4096", daemon.ErrConfig, c.MaxCalls))

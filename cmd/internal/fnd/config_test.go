@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
@@ -183,5 +184,24 @@ func TestClusterFileCannotChooseTheRuntime(t *testing.T) {
 	}
 	if got, err := configuredRuntime(pin.Policy, t.TempDir(), pin); got != pin.Policy {
 		t.Errorf("the file's own policy: got %q, %v; want it accepted", got, err)
+	}
+}
+
+// The untrusted host writes the configuration. Earlier samples have the setting with the value false.
+func TestRollbackProtectionCannotBeTurnedOff(t *testing.T) {
+	t.Parallel()
+	const sample = "listen: {api: '127.0.0.1:1', admin: '127.0.0.1:2'}\ndata: data\ncluster: cluster.json\nno_freshness_unsafe: "
+	resolve := func(value string) error {
+		c, err := config.Parse[Config]([]byte(sample + value))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c.Resolve("/x")
+	}
+	if err := resolve("false"); err != nil {
+		t.Errorf("false: %v", err)
+	}
+	if err := resolve("true"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "delete the line") {
+		t.Errorf("true: %v, want ErrConfig with the upgrade step", err)
 	}
 }

@@ -70,8 +70,7 @@ type Params struct {
 	CORS     []string        // origins; see Config
 	Shared   Shared
 
-	NoFreshnessUnsafe bool // see Config
-	Log               *slog.Logger
+	Log *slog.Logger
 
 	// Waiting, if it is set, makes Open keep retrying until ctx ends. It is called with the reason after each failed attempt.
 	// Without Waiting, Open gives up after a minute.
@@ -207,29 +206,28 @@ func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config 
 		table = s.table
 	}
 	return functions.Config{
-		Table:             table,
-		Address:           p.Shared.Address,
-		Keys:              s.keys,
-		Runtime:           s.Constraint,
-		Runner:            functions.NewRunner(s.engine),
-		Files:             persist.Dir(p.Data),
-		Registers:         s.storeRegisters(p.NoFreshnessUnsafe),
-		NoFreshnessUnsafe: p.NoFreshnessUnsafe,
-		Paused:            s.checkPolicyOpen,
-		MaxCalls:          p.MaxCalls,
-		Logger:            p.Log,
-		Clock:             p.Platform.Clock,
-		Largest:           p.Limits.callLimits(),
-		Python:            append([]string{filepath.Join(p.Data, "python")}, python.Folders(os.Getenv)...),
-		Egress:            egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
-		Owners:            p.Access.Owners,
-		OpenToAnyOwner:    p.Access.Anyone,
-		Budget:            budget,
-		Registerer:        s.registry,
-		ProjectBytes:      int64(p.Limits.ProjectMiB) << 20,
-		DiskBytes:         int64(p.Limits.DiskMiB) << 20,
-		MaxProjects:       p.Limits.Projects,
-		TableBytes:        int64(p.Limits.StoreMiB) << 20,
+		Table:          table,
+		Address:        p.Shared.Address,
+		Keys:           s.keys,
+		Runtime:        s.Constraint,
+		Runner:         functions.NewRunner(s.engine),
+		Files:          persist.Dir(p.Data),
+		Registers:      s.storeRegister,
+		Paused:         s.checkPolicyOpen,
+		MaxCalls:       p.MaxCalls,
+		Logger:         p.Log,
+		Clock:          p.Platform.Clock,
+		Largest:        p.Limits.callLimits(),
+		Python:         append([]string{filepath.Join(p.Data, "python")}, python.Folders(os.Getenv)...),
+		Egress:         egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
+		Owners:         p.Access.Owners,
+		OpenToAnyOwner: p.Access.Anyone,
+		Budget:         budget,
+		Registerer:     s.registry,
+		ProjectBytes:   int64(p.Limits.ProjectMiB) << 20,
+		DiskBytes:      int64(p.Limits.DiskMiB) << 20,
+		MaxProjects:    p.Limits.Projects,
+		TableBytes:     int64(p.Limits.StoreMiB) << 20,
 	}
 }
 
@@ -392,14 +390,13 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 // newParams converts a configuration into Params, and logs warnings about risky settings.
 func newParams(c *Config, p Platform, log *slog.Logger) (params Params, err error) {
 	params = Params{
-		Platform:          p,
-		Data:              c.Data,
-		MaxCalls:          c.MaxCalls,
-		Limits:            c.Limits,
-		Runtime:           c.Runtime,
-		CORS:              c.CORS,
-		Log:               log,
-		NoFreshnessUnsafe: c.NoFreshnessUnsafe,
+		Platform: p,
+		Data:     c.Data,
+		MaxCalls: c.MaxCalls,
+		Limits:   c.Limits,
+		Runtime:  c.Runtime,
+		CORS:     c.CORS,
+		Log:      log,
 	}
 	params.Mode, err = c.engineMode()
 	if err != nil {
@@ -425,9 +422,6 @@ func newParams(c *Config, p Platform, log *slog.Logger) (params Params, err erro
 		return Params{}, err
 	}
 
-	if c.NoFreshnessUnsafe {
-		log.Warn("no_freshness_unsafe: this machine's host can roll back the data of all projects; only callers who have seen newer data can detect it")
-	}
 	switch {
 	case params.Access.Anyone:
 		log.Warn("open_to_any_owner: anyone who can reach this function host may deploy projects, up to its limits")

@@ -58,9 +58,6 @@ func (f *frontend) switchToDatabase(ctx context.Context, order *stores.MoveOrder
 		return s, nil
 	case order.Store == "":
 		return nil, errors.New("the function host has no database yet: name its URL")
-	case c.NoFreshnessUnsafe:
-		return nil, errors.New(
-			"migrating projects requires rollback registers: delete no_freshness_unsafe from the configuration, and restart the function host")
 	}
 
 	c.Store = order.Store
