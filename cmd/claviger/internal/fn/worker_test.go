@@ -128,7 +128,7 @@ func TestWorker(t *testing.T) {
 		}
 	})
 	t.Run("callers can call only fetch", func(t *testing.T) {
-		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "script_error"} {
+		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "only a schedule"} {
 			if _, err := c.Call(t.Context(), function, []byte("[]")); !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("call %s: got %v, want an error with %q", function, err, want)
 			}
@@ -171,7 +171,7 @@ func TestWorkerMoves(t *testing.T) {
 	f.runFn(0, "move", "--from", from.URL)
 	expect(0, all, "fetch", "/")
 	expect(0, `[null,null,null,"note",["b"]]`, "fetch", "/later")
-	expect(1, "only a schedule", "call", "scheduled")
+	expect(1, "script_error", "call", "scheduled")
 	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), to.URL, from.URL, 1))
 	f.runFn(0, "delete", "pw")
 	f.runFn(0, "move", "--from", to.URL)
