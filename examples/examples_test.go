@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
@@ -38,7 +39,7 @@ func (k fakeKeys) Key(_ context.Context, name, purpose string) (secret.Key, erro
 // project is a deployed example.
 type project struct {
 	t      testing.TB
-	remote *functions.Project
+	remote *fnclient.Project
 }
 
 // startEngine starts a compiling engine whose deadlines are long enough for a slow machine.
@@ -67,15 +68,15 @@ func deployExample(t testing.TB, example string) *project {
 	t.Cleanup(server.Close)
 	public, owner, err := ed25519.GenerateKey(nil)
 	failOnError(t, err)
-	id, err := functions.ProjectIDOf(public, "example")
+	id, err := fnclient.ProjectIDOf(public, "example")
 	failOnError(t, err)
-	client := &functions.Client{Endpoint: server.URL, Target: functions.Target{
-		RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code), Promise: functions.DataSealed,
+	client := &fnclient.Client{Endpoint: server.URL, Target: fnclient.Target{
+		RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: fnclient.HashCode(code), Promise: fnclient.DataSealed,
 		NoFreshnessUnsafe: true,
 	}}
-	_, err = client.DeployWith(t.Context(), owner, "example", code, 1, functions.Settings{Data: functions.DataSealed})
+	_, err = client.DeployWith(t.Context(), owner, "example", code, 1, fnclient.Settings{Data: fnclient.DataSealed})
 	failOnError(t, err)
-	return &project{t, &functions.Project{Client: client}}
+	return &project{t, &fnclient.Project{Client: client}}
 }
 
 func failOnError(t testing.TB, err error) {
@@ -108,8 +109,8 @@ func (p *project) wantException(words, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
 	err := p.remote.Call(p.t.Context(), function, args, &got)
-	refusal, ok := errors.AsType[*functions.CallError](err)
-	if !ok || refusal.Code != functions.CodeScript || !strings.Contains(refusal.Message, words) {
+	refusal, ok := errors.AsType[*fnclient.CallError](err)
+	if !ok || refusal.Code != fnclient.CodeScript || !strings.Contains(refusal.Message, words) {
 		p.t.Errorf("%s%v = %s, %v; want an exception with %q", function, args, got, err, words)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/python"
@@ -36,31 +37,31 @@ func deployHospitals(t *testing.T, names ...string) (callers map[string]*project
 	t.Cleanup(server.Close)
 	public, owner, err := ed25519.GenerateKey(nil)
 	failOnError(t, err)
-	deploy := func(entry string, settings functions.Settings) functions.Target {
+	deploy := func(entry string, settings client.Settings) client.Target {
 		code := (&python.Bundle{Interpreter: hash, Entry: entry, Files: files}).Encode()
-		id, err := functions.ProjectIDOf(public, entry)
+		id, err := client.ProjectIDOf(public, entry)
 		failOnError(t, err)
-		c := &functions.Client{Endpoint: server.URL, Target: functions.Target{RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code)}}
+		c := &client.Client{Endpoint: server.URL, Target: client.Target{RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: client.HashCode(code)}}
 		_, err = c.DeployWith(t.Context(), owner, entry, code, 1, settings)
 		failOnError(t, err)
 		return c.Target
 	}
-	as := func(to functions.Target, key []byte) *project {
+	as := func(to client.Target, key []byte) *project {
 		to.Key = key
 		to.NoFreshnessUnsafe = true
-		return &project{t, &functions.Project{Client: &functions.Client{Endpoint: server.URL, Target: to}}}
+		return &project{t, &client.Project{Client: &client.Client{Endpoint: server.URL, Target: to}}}
 	}
-	keyOf := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, functions.CallerKeySize) }
-	settings := functions.Settings{Data: functions.DataSealed}
+	keyOf := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, client.CallerKeySize) }
+	settings := client.Settings{Data: client.DataSealed}
 	for i, name := range names {
-		settings.Callers = append(settings.Callers, functions.Caller{Name: name, Key: functions.HashCallerKey(keyOf(i))})
+		settings.Callers = append(settings.Callers, client.Caller{Name: name, Key: client.HashCallerKey(keyOf(i))})
 	}
 	study := deploy("main.py", settings)
 	callers = map[string]*project{}
 	for i, name := range names {
 		callers[name] = as(study, keyOf(i))
 	}
-	return callers, as(deploy("made_up.py", functions.Settings{}), nil)
+	return callers, as(deploy("made_up.py", client.Settings{}), nil)
 }
 
 func TestHospitals(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -17,7 +18,7 @@ func TestAdoptedKeys(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	own := mustCall(t, w.client("p", "v1"), "key")
 	key := bytes.Repeat([]byte{7}, project.ProjectKeySize)
-	if err := w.ownerClient().Adopt(t.Context(), newOwnerKey(t), "p", key); !errors.Is(err, ErrProjectNotFound) {
+	if err := w.ownerClient().Adopt(t.Context(), newOwnerKey(t), "p", key); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("Adopt by another owner: %v, want ErrProjectNotFound", err)
 	}
 	if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", key[1:]); !isBadOrder(err) {
@@ -63,7 +64,7 @@ func TestAdoptDuringACall(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.resumeCall()
-	if refused, ok := errors.AsType[*CallError](<-ended); !ok || refused.Code != CodeBusy {
+	if refused, ok := errors.AsType[*client.CallError](<-ended); !ok || refused.Code != client.CodeBusy {
 		t.Errorf("call that overlaps Adopt: %v, want CodeBusy", refused)
 	}
 	if got := mustCall(t, w.client("p", "v1"), "get", "late"); got != "null" {
@@ -81,6 +82,6 @@ func TestAdoptDuringACall(t *testing.T) {
 }
 
 func isBadOrder(err error) bool {
-	refused, ok := errors.AsType[*CallError](err)
-	return ok && refused.Code == CodeBadOrder
+	refused, ok := errors.AsType[*client.CallError](err)
+	return ok && refused.Code == client.CodeBadOrder
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -27,10 +28,10 @@ import (
 func TestBackupIsConsistentDuringCalls(t *testing.T) {
 	t.Parallel()
 	const projects, callers = 6, 3
-	registers, mu := map[ProjectID]*persisttest.Register{}, sync.Mutex{}
+	registers, mu := map[client.ProjectID]*persisttest.Register{}, sync.Mutex{}
 	w := newTestHost(t, func(c *Config) {
 		c.MaxOpen, c.NoFreshnessUnsafe = 3, false
-		c.Registers = func(id ProjectID) persist.Register {
+		c.Registers = func(id client.ProjectID) persist.Register {
 			mu.Lock()
 			defer mu.Unlock()
 			if registers[id] == nil {
@@ -65,7 +66,7 @@ func TestBackupIsConsistentDuringCalls(t *testing.T) {
 		running.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				key := fmt.Sprintf("order/%d/%d", caller, n)
-				for _, c := range []*Client{first, second} {
+				for _, c := range []*client.Client{first, second} {
 					if _, err := c.Call(context.WithoutCancel(ctx), "put", args(key, "1")); err != nil {
 						t.Errorf("a call beside the backup: %v", err)
 						return
@@ -106,9 +107,9 @@ func TestBackupIsConsistentDuringCalls(t *testing.T) {
 	if err := read.Restore(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
-	accepted := map[ProjectID]*persisttest.Register{} // as if operators had accepted each restored state
+	accepted := map[client.ProjectID]*persisttest.Register{} // as if operators had accepted each restored state
 	for _, s := range read.Stores {
-		id, err := ParseProjectID(strings.TrimPrefix(s.Register, "functions/store/"))
+		id, err := client.ParseProjectID(strings.TrimPrefix(s.Register, "functions/store/"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -141,7 +142,7 @@ func TestBackupIsConsistentDuringCalls(t *testing.T) {
 			t.Errorf("the orders of caller %d are not there", caller)
 		}
 	}
-	expectRefusal(t, w.client(name(projects-1), "v1"), CodeProjectNotFound, "get", "first")
+	expectRefusal(t, w.client(name(projects-1), "v1"), client.CodeProjectNotFound, "get", "first")
 }
 
 // takeBackup makes a backup at a host, and reads it.
@@ -184,10 +185,10 @@ func (s *testSite) newStoppedFileHost(project string) *testHost {
 func TestBackupOfASite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
-		mustCall(t, s.deployNext("plain", "v1", Settings{}), "put", "k", "plain")
+		mustCall(t, s.deployNext("plain", "v1", client.Settings{}), "put", "k", "plain")
 		s.newStoppedFileHost("anew") // this host never starts again
 		c := s.balancedClient("anew", "v1")
-		if _, err := c.DeployAnew(t.Context(), s.owner, "anew", []byte("v1"), 2, Settings{}); err != nil {
+		if _, err := c.DeployAnew(t.Context(), s.owner, "anew", []byte("v1"), 2, client.Settings{}); err != nil {
 			t.Fatal(err)
 		}
 		mustCall(t, c, "put", "k", "anew")
@@ -204,7 +205,7 @@ func TestBackupOfASite(t *testing.T) {
 		for _, project := range projects {
 			mustCall(t, s.balancedClient(project, "v1"), "put", "k", "lost")
 		}
-		s.deployNext("later", "v1", Settings{})
+		s.deployNext("later", "v1", client.Settings{})
 		for _, w := range append(s.hosts, moved) {
 			if err := w.host.Close(); err != nil {
 				t.Fatal(err)
@@ -224,10 +225,10 @@ func TestBackupOfASite(t *testing.T) {
 			mustCall(t, s.balancedClient(project, "v1"), "put", "k", "goes on")
 		}
 		c = s.balancedClient("later", "v1")
-		if _, err := c.DeployWith(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
+		if _, err := c.DeployWith(t.Context(), s.owner, "later", []byte("v1"), 2, client.Settings{}); !errors.Is(err, client.ErrElsewhere) {
 			t.Errorf("a project from after the backup: %v, want ErrElsewhere", err)
 		}
-		if _, err := c.DeployAnew(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); err != nil {
+		if _, err := c.DeployAnew(t.Context(), s.owner, "later", []byte("v1"), 2, client.Settings{}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -238,8 +239,8 @@ func TestBackupOfASite(t *testing.T) {
 func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		s.deployNext("whole", "v1", Settings{})
-		s.deployNext("hidden", "v1", Settings{})
+		s.deployNext("whole", "v1", client.Settings{})
+		s.deployNext("hidden", "v1", client.Settings{})
 		hidden, stuck := storeName(s.projectID("hidden")), storeName(s.projectID("stuck"))
 		if err := s.cfg.Table.Remove(t.Context(), hidden); err != nil {
 			t.Fatal(err)
@@ -325,7 +326,7 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		s.newStoppedFileHost("apart")
-		if _, err := s.balancedClient("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
+		if _, err := s.balancedClient("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, client.Settings{}); !errors.Is(err, client.ErrElsewhere) {
 			t.Fatalf("deploy a project that lives on another host: %v, want ErrElsewhere", err)
 		}
 		if b := takeBackup(t, s.firstHost()); len(b.Left) != 0 {
@@ -333,7 +334,7 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 		}
 
 		// A real project with an equally empty catalog entry is still reported, because the head of its store is recorded.
-		s.deployNext("hidden", "v1", Settings{})
+		s.deployNext("hidden", "v1", client.Settings{})
 		id := s.projectID("hidden")
 		if err := errors.Join(s.firstHost().pool.Site().Write(wire.ProjectID(id), &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -56,13 +57,13 @@ func readPaced(control readDeadliner, from io.Reader, length, limit int64, budge
 		// From now on, the server reads from the connection only to detect a disconnect. The body's deadline must not end that read.
 		_ = control.SetReadDeadline(time.Time{})
 	case errors.Is(err, httpserver.ErrTooLarge):
-		err = fmt.Errorf("%w: the body has %d bytes, and the limit is %d", ErrTooLarge, length, limit)
+		err = fmt.Errorf("%w: the body has %d bytes, and the limit is %d", client.ErrTooLarge, length, limit)
 	case errors.Is(err, httpserver.ErrSlow):
 		err = errBodyTimeout
 	case errors.Is(err, httpserver.ErrNoRoom):
 		err = errBodyBudget
 	default:
-		err = fmt.Errorf("%w: %w", ErrFormat, err)
+		err = fmt.Errorf("%w: %w", client.ErrFormat, err)
 	}
 	return body, free, err
 }

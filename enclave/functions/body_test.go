@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -154,7 +155,7 @@ func TestLargeBodiesDoNotBlockSmallOnes(t *testing.T) {
 		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
 	_, err := c.Call(t.Context(), "echo", args(strings.Repeat("x", 200_000)))
-	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeBusy || p.Status != http.StatusServiceUnavailable {
+	if p, ok := errors.AsType[*fnclient.Problem](err); !ok || p.Code != fnclient.CodeBusy || p.Status != http.StatusServiceUnavailable {
 		t.Errorf("a large call: %v, want busy", err)
 	}
 	w.host.bodies.Release(bodyBudgetBytes)
@@ -202,7 +203,7 @@ func TestUnreadRepliesHoldNoPermit(t *testing.T) {
 		dial := pipeServer(t, h)
 		owner := newOwnerKey(t)
 		code := []byte("v1")
-		d, err := SignDeployment(owner, "p", testRuntime, code, 1)
+		d, err := fnclient.SignDeployment(owner, "p", testRuntime, code, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -210,28 +211,28 @@ func TestUnreadRepliesHoldNoPermit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, _, err := SealDeployment(h.PublicKey(), d, code)
+		sealed, _, err := fnclient.SealDeployment(h.PublicKey(), d, code)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := h.Deploy(t.Context(), id, sealed); err != nil {
 			t.Fatal(err)
 		}
-		client := func(c net.Conn) *Client {
-			return &Client{
+		client := func(c net.Conn) *fnclient.Client {
+			return &fnclient.Client{
 				Endpoint: "http://host", HTTP: &http.Client{Transport: &http.Transport{
 					DialContext: func(context.Context, string, string) (net.Conn, error) { return c, nil },
 				}},
-				Target: Target{RuntimeKey: h.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode(code), NoFreshnessUnsafe: true},
+				Target: fnclient.Target{RuntimeKey: h.PublicKey(), Runtime: testRuntime, Project: id, Code: fnclient.HashCode(code), NoFreshnessUnsafe: true},
 			}
 		}
 		unread := dial()
 		session, large := h.currentSession(), args(strings.Repeat("x", 500_000))
-		request, _, err := SealCall(client(unread).Target, session, "echo", large)
+		request, _, err := fnclient.SealCall(client(unread).Target, session, "echo", large)
 		if err != nil {
 			t.Fatal(err)
 		}
-		body := fmt.Sprintf(`{"code_hash":%q,"request":%q}`, HashCode(code), wire.Base64Strict.EncodeToString(request))
+		body := fmt.Sprintf(`{"code_hash":%q,"request":%q}`, fnclient.HashCode(code), wire.Base64Strict.EncodeToString(request))
 		go fmt.Fprintf(unread, "POST /v1/functions/%s/echo HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", id, len(body), body)
 		synctest.Wait() // until the reply waits for its reader
 		if n := h.bodies.Used(); n == 0 {

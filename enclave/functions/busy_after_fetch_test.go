@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -49,17 +50,17 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	s := newSite(t, 2, func(c *Config) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	s.deployNext("p", payments, Settings{Fetch: []string{bank.URL}})
-	clients := []*Client{s.clientAt(0, "p", payments), s.clientAt(1, "p", payments)}
+	s.deployNext("p", payments, client.Settings{Fetch: []string{bank.URL}})
+	clients := []*client.Client{s.clientAt(0, "p", payments), s.clientAt(1, "p", payments)}
 	for _, c := range clients {
-		expectRefusal(t, c, CodeFunctionNotFound, "none") // makes the host load the code
+		expectRefusal(t, c, client.CodeFunctionNotFound, "none") // makes the host load the code
 	}
 	var all sync.WaitGroup
 	for i, order := range []string{"first", "second"} {
 		all.Go(func() {
 			for { // retry after "busy", as the reference advises
 				_, err := clients[i].Call(t.Context(), "pay", args(bank.URL, order))
-				if !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) {
+				if !errors.Is(err, client.ErrBusy) || errors.Is(err, client.ErrUnknown) {
 					return
 				}
 				t.Logf("%s: %v", order, err)
@@ -93,7 +94,7 @@ func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	w := newTestHost(t, func(c *Config) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	w.deployWithSettings(code, 1, Settings{Fetch: []string{bank.URL}})
+	w.deployWithSettings(code, 1, client.Settings{Fetch: []string{bank.URL}})
 	mustCall(t, w.client("p", code), "pay", bank.URL) // alone it succeeds
 	charged.Store(0)
 
@@ -116,7 +117,7 @@ func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 // without a fetch succeeds after the same wait.
 func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 	t.Parallel()
-	for wait, want := range map[time.Duration]error{20 * time.Second: nil, 30 * time.Second: ErrBusy} {
+	for wait, want := range map[time.Duration]error{20 * time.Second: nil, 30 * time.Second: client.ErrBusy} {
 		synctest.Test(t, func(t *testing.T) {
 			o := newProjectOwner(t, withEgress)
 			c := o.deployNext("v1", mayFetch)
@@ -125,7 +126,7 @@ func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 			o.awaitPausedCall()
 			calls.Go(func() { mustCall(t, c, "add", "b") })
 			calls.Go(func() {
-				if _, err := c.Call(t.Context(), "askAdd", args("c")); !errors.Is(err, want) || OutcomeOf(err) == OutcomeUnknown {
+				if _, err := c.Call(t.Context(), "askAdd", args("c")); !errors.Is(err, want) || client.OutcomeOf(err) == client.OutcomeUnknown {
 					t.Errorf("call after a wait of %v: %v, want %v and a known outcome", wait, err, want)
 				}
 			})

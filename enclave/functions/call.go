@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
@@ -13,7 +14,7 @@ import (
 // visible to the untrusted host, and means that nothing ran. Every other outcome is in the encrypted reply.
 //
 // Call runs the function on this Host. Only [Host.Handler] relays a call to the host that owns the project.
-func (h *Host) Call(ctx context.Context, id ProjectID, function string, code CodeHash, sealed []byte) ([]byte, error) {
+func (h *Host) Call(ctx context.Context, id client.ProjectID, function string, code client.CodeHash, sealed []byte) ([]byte, error) {
 	return h.call(ctx, wire.ProjectID(id), function, wire.CodeHash(code), sealed)
 }
 

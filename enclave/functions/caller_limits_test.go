@@ -11,17 +11,18 @@ import (
 	"testing/synctest"
 	"time"
 
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
 // newSiteWithCallerLimit deploys a project whose caller may have one call in flight. It returns the host that owns the project, and the other one.
-func newSiteWithCallerLimit(t *testing.T, change ...func(*Config)) (s *testSite, client func(host int) *Client, owner, other int) {
+func newSiteWithCallerLimit(t *testing.T, change ...func(*Config)) (s *testSite, client func(host int) *fnclient.Client, owner, other int) {
 	s = newSite(t, 2, change...)
 	time.Sleep(2 * site.Pulse) // until they know each other
-	key := make([]byte, CallerKeySize)
-	s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+	key := make([]byte, fnclient.CallerKeySize)
+	s.deployNext("p", "v1", fnclient.Settings{Callers: []fnclient.Caller{{Name: "a", Key: fnclient.HashCallerKey(key), AtOnce: 1}}})
 	owner = s.ownerIndex("p")
-	return s, func(host int) *Client {
+	return s, func(host int) *fnclient.Client {
 		c := s.clientAt(host, "p", "v1")
 		c.Target.Key = key
 		return c
@@ -36,7 +37,7 @@ func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 		go func() { _, _ = c.Call(t.Context(), "sleep", args()) }()
 		s.awaitPausedCall()
 		defer s.resumeCall()
-		expectRefusal(t, client(other), CodeRate, "echo")
+		expectRefusal(t, client(other), fnclient.CodeRate, "echo")
 		s.killHost(owner)
 		mustCall(t, client(other), "echo")
 	})
@@ -56,7 +57,7 @@ func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 				return resp, err
 			})
 		})
-		if _, err := client(other).Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
+		if _, err := client(other).Call(t.Context(), "echo", args()); !errors.Is(err, fnclient.ErrUnknown) {
 			t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 		}
 		mustCall(t, client(owner), "echo")
@@ -86,10 +87,10 @@ func TestRepeatedRelaysCountOnce(t *testing.T) {
 			})
 		})
 		c := client(other)
-		s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), AtOnce: 1, PerMinute: 3}}})
+		s.deployNext("p", "v1", fnclient.Settings{Callers: []fnclient.Caller{{Name: "a", Key: fnclient.HashCallerKey(c.Target.Key), AtOnce: 1, PerMinute: 3}}})
 		for range 3 {
 			mustCall(t, c, "echo")
 		}
-		expectRefusal(t, c, CodeRate, "echo")
+		expectRefusal(t, c, fnclient.CodeRate, "echo")
 	})
 }

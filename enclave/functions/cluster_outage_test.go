@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
@@ -43,17 +44,17 @@ func TestCallsDuringAClusterOutage(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Registers = func(id ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
+			c.Registers = func(id client.ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
 		})
 		time.Sleep(2 * site.Pulse) // until they know each other
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		mustCall(t, c, "add", "count")
 		time.Sleep(2 * time.Second) // a write soon after another would skip the register read, and fail only at its commit
 		on.Store(true)
 		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "add", args("count"))
-			if took := time.Since(begin); !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) || took > most {
+			if took := time.Since(begin); !errors.Is(err, client.ErrBusy) || errors.Is(err, client.ErrUnknown) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
 			time.Sleep(site.Pulse + catalog.StoreTimeout)
@@ -75,14 +76,14 @@ func TestFirstFailedHeartbeatNamesTheCluster(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 1, func(c *Config) {
 			registers := c.Registers
-			c.Registers = func(id ProjectID) persist.Register {
+			c.Registers = func(id client.ProjectID) persist.Register {
 				if id != hostsID { // a project can give up its own register only if that is not wrapped
 					return registers(id)
 				}
 				return hangingRegister{registers(id), &on}
 			}
 		})
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		time.Sleep(2*site.Pulse + time.Second)
 		mustCall(t, c, "add", "count")
 		mustCall(t, c, "add", "count")
@@ -122,14 +123,14 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 1, func(c *Config) { c.Table = fullTable{c.Table, &on} })
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		mustCall(t, c, "add", "count")
 		on.Store(true)
-		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "it is full") {
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, client.ErrUnknown) || !strings.Contains(err.Error(), "it is full") {
 			t.Errorf("the first write: %v, want ErrUnknown with its cause", err)
 		}
 		time.Sleep(time.Second)
-		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrRefused) || !errors.Is(err, ErrStorage) {
+		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, client.ErrRefused) || !errors.Is(err, client.ErrStorage) {
 			t.Errorf("the next write: %v, want ErrRefused", err)
 		}
 		time.Sleep(2 * site.Pulse)

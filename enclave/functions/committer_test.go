@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
@@ -48,9 +49,9 @@ func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 	for _, hosts := range []int{1, 8} {
 		synctest.Test(t, func(t *testing.T) {
 			s, registers := newCountedSite(t, hosts)
-			var clients []*Client
+			var clients []*client.Client
 			for _, name := range s.evenlyOwnedProjects(projects) {
-				c := s.deployNext(name, "v1", Settings{})
+				c := s.deployNext(name, "v1", client.Settings{})
 				for range hosts { // open the project before swaps get slow: fake time cannot advance while a call waits for a mutex
 					mustCall(t, c, "add", "count")
 				}
@@ -122,7 +123,7 @@ func TestCommitterFails(t *testing.T) {
 						return resp, err
 					})
 				})
-				s.deployNext("p", "v1", Settings{})
+				s.deployNext("p", "v1", client.Settings{})
 				committer.Store(strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://"))
 				calls := 0
 				// write makes two writes on each of the three hosts, and expects want requests to the committer. Only the other two hosts
@@ -171,7 +172,7 @@ func TestNoCommitterIsReached(t *testing.T) {
 				return nil, r.Context().Err()
 			})
 		})
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		last := s.byCommitRank()[11]
 		write := func() { last.callAt("p", "v1", "add", "count") }
 		write()

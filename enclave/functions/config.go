@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
@@ -26,6 +27,10 @@ import (
 type KeySource interface {
 	Key(ctx context.Context, name, purpose string) (secret.Key, error)
 }
+
+// DefaultLimits is a copy of the limits that apply to projects that request no others. The exception is Limits.Snapshot, whose
+// default the host's operator chooses.
+var DefaultLimits = wire.DefaultLimits
 
 // Config configures a Host. Fields without a default are required.
 //
@@ -54,7 +59,7 @@ type Config struct {
 	// Peers sends requests to the other Hosts. Default: a transport without a proxy.
 	Peers http.RoundTripper
 	// Registers returns the rollback register of a project's store. Each project needs its own.
-	Registers func(ProjectID) persist.Register
+	Registers func(client.ProjectID) persist.Register
 	// NoFreshnessUnsafe must be set if Registers is nil. It accepts that the untrusted host can roll back a project, including
 	// its deployment. It is for local tests, and only clients with Target.NoFreshnessUnsafe call such a Host.
 	NoFreshnessUnsafe bool
@@ -98,7 +103,7 @@ type Config struct {
 	Egress *egress.Client
 	// Largest are the highest limits that a project may request in its Settings. If it is set, the Runner must allow them; see
 	// Limits.Engine. Default: DefaultLimits.
-	Largest Limits
+	Largest client.Limits
 	// Registerer receives the metrics. Default: none.
 	Registerer prometheus.Registerer
 	// Clock returns the time that functions see. No guarantee of the Host depends on it. Default: time.Now.
@@ -118,18 +123,18 @@ func (c *Config) check() error {
 		{"Runner", c.Runner == nil},
 		{"Files", c.Files == nil},
 		{"Address, for a Table", (c.Table == nil) != (c.Address == "")},
-		{"Runtime (1 to 4096 bytes)", len(c.Runtime) == 0 || len(c.Runtime) > MaxRuntime},
+		{"Runtime (1 to 4096 bytes)", len(c.Runtime) == 0 || len(c.Runtime) > client.MaxRuntime},
 		{"Registers, or NoFreshnessUnsafe", (c.Registers == nil) != c.NoFreshnessUnsafe},
 		{"Owners, or OpenToAnyOwner (not both)", c.OpenToAnyOwner && len(c.Owners) > 0},
 		{"Owners (Ed25519 public keys)", badOwnerKey},
 		{"limits that are not negative", negativeLimit},
 	} {
 		if field.invalid {
-			return fmt.Errorf("%w: set %s", ErrConfig, field.name)
+			return fmt.Errorf("%w: set %s", client.ErrConfig, field.name)
 		}
 	}
 	if err := wire.CheckLimits(wire.Limits(c.Largest)); err != nil {
-		return fmt.Errorf("%w: Largest: %w", ErrConfig, err)
+		return fmt.Errorf("%w: Largest: %w", client.ErrConfig, err)
 	}
 	return nil
 }
@@ -150,7 +155,7 @@ func (c *Config) withDefaults() (Config, error) {
 	// The budget must fit one open store with its entries, and twice the size of the largest program.
 	needed := min(project.MostPages, d.ProjectBytes) + project.StoreBytes + 2*d.Runner.Largest()
 	if d.Budget.Limit() < needed {
-		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", ErrConfig, d.Budget.Limit(), needed)
+		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", client.ErrConfig, d.Budget.Limit(), needed)
 	}
 	d.MaxCalls = cmp.Or(d.MaxCalls, 64)
 	if d.Clock == nil {

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
@@ -22,9 +23,9 @@ import (
 // withRegisters gives each project a register in the cluster, which stays when the project is deleted.
 func withRegisters(c *Config) {
 	var mu sync.Mutex
-	registers := map[ProjectID]persist.Register{}
+	registers := map[client.ProjectID]persist.Register{}
 	c.NoFreshnessUnsafe = false
-	c.Registers = func(id ProjectID) persist.Register {
+	c.Registers = func(id client.ProjectID) persist.Register {
 		mu.Lock()
 		defer mu.Unlock()
 		if registers[id] == nil {
@@ -53,11 +54,11 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newTestHost(t, withRegisters)
-			d, err := SignDeployment(w.owner, "p", testRuntime, []byte("old"), 2)
+			d, err := client.SignDeployment(w.owner, "p", testRuntime, []byte("old"), 2)
 			if err != nil {
 				t.Fatal(err)
 			}
-			sealed, opener, err := SealDeployment(w.target.RuntimeKey, d, []byte("old"))
+			sealed, opener, err := client.SealDeployment(w.target.RuntimeKey, d, []byte("old"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -74,10 +75,10 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 			}
 			w.deleteProject("p")
 			before(w)
-			if err := deliver(); !errors.Is(err, ErrStaleSequence) {
+			if err := deliver(); !errors.Is(err, client.ErrStaleSequence) {
 				t.Errorf("replayed deployment: %v, want ErrStaleSequence", err)
 			}
-			expectRefusal(t, w.client("p", "old"), CodeProjectNotFound, "version")
+			expectRefusal(t, w.client("p", "old"), client.CodeProjectNotFound, "version")
 			if got := w.listProjects(w.owner); got != "" {
 				t.Errorf("the owner's projects = %s, want none", got)
 			}
@@ -91,10 +92,10 @@ func TestStaleDeploymentAfterDeletionReportsSequence(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change   func(*Config)
-		settings Settings
+		settings client.Settings
 	}{
-		"sealed to its code": {func(*Config) {}, Settings{Data: DataSealed}},
-		"with a register":    {withRegisters, Settings{}},
+		"sealed to its code": {func(*Config) {}, client.Settings{Data: client.DataSealed}},
+		"with a register":    {withRegisters, client.Settings{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -107,7 +108,7 @@ func TestStaleDeploymentAfterDeletionReportsSequence(t *testing.T) {
 			}
 			w.deleteProject("p")
 			answer, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, tc.settings)
-			if !errors.Is(err, ErrStaleSequence) || answer.Sequence != 2 {
+			if !errors.Is(err, client.ErrStaleSequence) || answer.Sequence != 2 {
 				t.Errorf("the number to exceed is %d, want 2: %v", answer.Sequence, err)
 			}
 			if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), answer.Sequence+1, tc.settings); err != nil {
@@ -152,7 +153,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 	files, runner := persisttest.NewFiles(), &imagingRunner{fakeRunner: newRunner(), build: "a"}
 	w := newLocalTestHost(t, withRegisters, func(c *Config) { c.Files, c.Runner = files, runner })
 	w.host.pool.WorthKeeping = 0
-	w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
+	w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
 	mustCall(t, w.client("p", "v1"), "put", "k", "v")
 	if !slices.Contains(files.Names(), imageName(w.projectID("p"))) {
 		t.Fatal("the deployment wrote no image, so its removal cannot be tested")
@@ -200,13 +201,13 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 				c := w.client("p", "v1")
 				if r, err := c.Call(t.Context(), "get", args("k")); err == nil && (done || string(r.Value) != `"v"` || mustCall(t, c, "key") != key) {
 					t.Errorf("crash at step %d (deletion confirmed: %t): got %s, want the project gone, or intact if unconfirmed", stops, done, r.Value)
-				} else if err != nil && !errors.Is(err, ErrProjectNotFound) {
+				} else if err != nil && !errors.Is(err, client.ErrProjectNotFound) {
 					t.Errorf("stopped at step %d: %v, want success or ErrProjectNotFound", stops, err)
 				}
-				if _, err := w.ownerClient().Delete(t.Context(), w.owner, "p"); err != nil && !errors.Is(err, ErrProjectNotFound) {
+				if _, err := w.ownerClient().Delete(t.Context(), w.owner, "p"); err != nil && !errors.Is(err, client.ErrProjectNotFound) {
 					t.Errorf("stopped at step %d, and deleted again: %v, want success or ErrProjectNotFound", stops, err)
 				}
-				if err := w.tryDeploy(w.owner, "p", "v1", 2); registered != errors.Is(err, ErrStaleSequence) {
+				if err := w.tryDeploy(w.owner, "p", "v1", 2); registered != errors.Is(err, client.ErrStaleSequence) {
 					t.Errorf("stopped at step %d, and deployed again: %v, want ErrStaleSequence exactly if there are registers", stops, err)
 				}
 				w.deploy("p", "v1", 3)
@@ -247,7 +248,7 @@ func TestKeptDeletionSparesALaterProject(t *testing.T) {
 		}
 		w.deploy("p", "v1", 2)
 		keep = 2 * orders
-		if _, err := c.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeUnknown {
+		if _, err := c.Delete(t.Context(), w.owner, "p"); client.OutcomeOf(err) != client.OutcomeUnknown {
 			t.Fatalf("withheld deletion: %v, want an unknown outcome", err)
 		}
 		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil { // the owner repeats it

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -35,7 +36,7 @@ func forEachRegisterRead(t *testing.T, test func(t *testing.T, s *testSite, hold
 			var left atomic.Int64
 			var meanwhile func()
 			registers := s.cfg.Registers
-			s.cfg.Registers = func(id ProjectID) persist.Register {
+			s.cfg.Registers = func(id client.ProjectID) persist.Register {
 				return hookedRegister{registers(id), func() {
 					if id == s.projectID("p") && left.Add(-1) == 0 {
 						held = true
@@ -64,13 +65,13 @@ func TestDeletionRacesWithADeployment(t *testing.T) {
 		s.deploy("p", "v1", 1)
 		mustCall(t, second, "echo")
 		deploy := func() error {
-			_, err := first.DeployWith(t.Context(), s.owner, "p", []byte("v2"), 2, Settings{Data: DataSealed})
+			_, err := first.DeployWith(t.Context(), s.owner, "p", []byte("v2"), 2, client.Settings{Data: client.DataSealed})
 			return err
 		}
 		deployed := false
 		hold(func() { deployed = deploy() == nil })
 		_, err := second.Delete(t.Context(), s.owner, "p")
-		if err != nil && deployed && OutcomeOf(err) == OutcomeNotHappened {
+		if err != nil && deployed && client.OutcomeOf(err) == client.OutcomeNotHappened {
 			mustCall(t, first, "echo")
 			_, err = second.Delete(t.Context(), s.owner, "p")
 		}
@@ -80,10 +81,10 @@ func TestDeletionRacesWithADeployment(t *testing.T) {
 		if !deployed {
 			return
 		}
-		if err := deploy(); !errors.Is(err, ErrStaleSequence) {
+		if err := deploy(); !errors.Is(err, client.ErrStaleSequence) {
 			t.Errorf("the deployment is delivered again: %v, want ErrStaleSequence", err)
 		}
-		if _, err := first.Deploy(t.Context(), s.owner, "p", []byte("v3"), 3); !errors.Is(err, ErrSealed) {
+		if _, err := first.Deploy(t.Context(), s.owner, "p", []byte("v3"), 3); !errors.Is(err, client.ErrSealed) {
 			t.Errorf("other code in a sealed project: %v, want ErrSealed", err)
 		}
 	})
@@ -124,7 +125,7 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.partitionHosts()
-		settings := Settings{Data: DataSealed, Logs: LogsOwner}
+		settings := client.Settings{Data: client.DataSealed, Logs: client.LogsOwner}
 		s.deployNext("p", "v1", settings)
 		first, second := s.clientAt(0, "p", "v1"), s.clientAt(1, "p", "v1")
 		second.Target.TellOwner = true
@@ -138,7 +139,7 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.resumeCall()
-		if err := <-done; !errors.Is(err, ErrRefused) {
+		if err := <-done; !errors.Is(err, client.ErrRefused) {
 			t.Errorf("a call that writes after the deletion: %v, want ErrRefused", err)
 		}
 		s.hosts[1].host.pool.Evict() // closing the project flushes its log

@@ -32,10 +32,10 @@ func TestDeployAnewStartsABranchOnAnotherHost(t *testing.T) {
 	files := persisttest.NewFiles()
 	o := w.startOtherHost(files)
 	c := o.client("p", "v1")
-	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
+	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, client.ErrElsewhere) {
 		t.Fatalf("plain deployment on a second host: %v, want ErrElsewhere", err)
 	}
-	if _, err := c.DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
+	if _, err := c.DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 2, client.Settings{}); err != nil {
 		t.Fatal(err)
 	}
 	if got := mustCall(t, c, "get", "k"); got != "null" {
@@ -62,19 +62,19 @@ func TestDeployAnewStartsABranchOnAnotherHost(t *testing.T) {
 	if err := o.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	expectRefusal(t, w.startOtherHost(before).client("p", "v1"), CodeStorageRolledBack, "get", "k")
+	expectRefusal(t, w.startOtherHost(before).client("p", "v1"), client.CodeStorageRolledBack, "get", "k")
 }
 
 // DeployAnew of a project that does not exist yet acts like a plain deployment, so other hosts notice the project.
 func TestDeployAnewOfANewProject(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
-	if _, err := w.client("p", "v1").DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{}); err != nil {
+	if _, err := w.client("p", "v1").DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 1, client.Settings{}); err != nil {
 		t.Fatal(err)
 	}
 	mustCall(t, w.client("p", "v1"), "put", "k", "here")
 	o := w.startOtherHost(persisttest.NewFiles())
-	if _, err := o.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
+	if _, err := o.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, client.ErrElsewhere) {
 		t.Errorf("plain deployment on a second host: %v, want ErrElsewhere", err)
 	}
 }
@@ -122,7 +122,7 @@ func TestDeployAnewNeedsTheOwnersFreshOrder(t *testing.T) {
 		"an order for another deployment": message(2, w.owner, wire.OrderMessage{Do: wire.OrderAnew, Project: "p", After: 3}),
 		"another order":                   message(2, w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p", After: 2}),
 	} {
-		if err := deliver(o, m); !strings.Contains(fmt.Sprint(err), string(CodeBadOrder)) {
+		if err := deliver(o, m); !strings.Contains(fmt.Sprint(err), string(client.CodeBadOrder)) {
 			t.Errorf("%s: %v, want CodeBadOrder", name, err)
 		}
 	}
@@ -139,14 +139,14 @@ func TestDeployAnewNeedsTheOwnersFreshOrder(t *testing.T) {
 			empty.Set(branchName(w.projectID("p")), kept)
 		}
 		next := w.startOtherHost(empty)
-		if err := deliver(next, good); !errors.Is(err, ErrStaleSession) {
+		if err := deliver(next, good); !errors.Is(err, client.ErrStaleSession) {
 			t.Errorf("%s, and the same order: %v, want ErrStaleSession", name, err)
 		}
-		if err := deliver(next, plain); !errors.Is(err, ErrElsewhere) {
+		if err := deliver(next, plain); !errors.Is(err, client.ErrElsewhere) {
 			t.Errorf("%s, and the deployment without the order: %v, want ErrElsewhere", name, err)
 		}
 	}
-	if err := deliver(o, good); !errors.Is(err, ErrDuplicate) {
+	if err := deliver(o, good); !errors.Is(err, client.ErrDuplicate) {
 		t.Errorf("replay to the same host: %v, want ErrDuplicate", err)
 	}
 	// The store does not open if its branch file is altered.
@@ -155,6 +155,6 @@ func TestDeployAnewNeedsTheOwnersFreshOrder(t *testing.T) {
 	}
 	for _, other := range [][]byte{make([]byte, len(branch)), branch[1:], {}} {
 		files.Set(branchName(w.projectID("p")), other)
-		expectRefusal(t, w.startOtherHost(files).client("p", "v1"), CodeStorage, "echo")
+		expectRefusal(t, w.startOtherHost(files).client("p", "v1"), client.CodeStorage, "echo")
 	}
 }

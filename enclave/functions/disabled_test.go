@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
@@ -31,9 +32,9 @@ func (r *rotatingSite) listRefusedKeys() (names string) {
 }
 
 // expectBusyWithAdvice checks that a call is refused as busy, with a message that names the command which fixes it.
-func expectBusyWithAdvice(t *testing.T, command string, c *Client, function string, list ...string) {
+func expectBusyWithAdvice(t *testing.T, command string, c *client.Client, function string, list ...string) {
 	t.Helper()
-	if err := expectRefusal(t, c, CodeBusy, function, list...); !strings.Contains(err.Message, command) {
+	if err := expectRefusal(t, c, client.CodeBusy, function, list...); !strings.Contains(err.Message, command) {
 		t.Fatalf("want a refusal that names %s, got: %v", command, err)
 	}
 }
@@ -52,8 +53,8 @@ func (l *logText) Write(p []byte) (int, error) {
 // Once a host has re-encrypted its projects, disabling the old key version changes nothing, and the host never requests it.
 func TestReencryptedHostRequestsNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
-		c := r.deployNext("p", "v1", Settings{})
-		r.deployNext("none", "v1", Settings{Data: DataNone})
+		c := r.deployNext("p", "v1", client.Settings{})
+		r.deployNext("none", "v1", client.Settings{Data: client.DataNone})
 		mustCall(t, c, "put", "k", "v")
 		all := func() string {
 			p := r.client("p", "v1")
@@ -79,8 +80,8 @@ func TestReencryptedHostRequestsNoDisabledVersion(t *testing.T) {
 func TestProjectWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, log := newRotatingSite(t, false), new(logText)
-		early := r.deployNext("p", "v1", Settings{})
-		r.deployNext("ticks", "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("n")}}})
+		early := r.deployNext("p", "v1", client.Settings{})
+		r.deployNext("ticks", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: args("n")}}})
 		mustCall(t, early, "put", "k", "v")
 		key := mustCall(t, early, "key")
 		synctest.Wait()
@@ -129,8 +130,8 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 // key are refused as busy, and get the same key as before once the version is enabled.
 func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
-		key := mustCall(t, r.deployNext("p", "v1", Settings{}), "key")
-		r.deployNext("p", "v2", Settings{})
+		key := mustCall(t, r.deployNext("p", "v1", client.Settings{}), "key")
+		r.deployNext("p", "v2", client.Settings{})
 		r.policy.Rotate()
 		r.policy.Disable()
 		r.awaitKeyChange()
@@ -151,12 +152,12 @@ func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
 func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
-		key := mustCall(t, r.deployNext("p", "v1", Settings{Data: DataNone}), "key")
+		key := mustCall(t, r.deployNext("p", "v1", client.Settings{Data: client.DataNone}), "key")
 		r.policy.Rotate()
 		r.awaitKeyChange()
 		r.policy.Disable()
 		r.restartOnFiles(persisttest.NewFiles())
-		c := r.deployNext("p", "v1", Settings{Data: DataNone})
+		c := r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		mustCall(t, c, "keyAt", "2")
 		if r.listRefusedKeys() != "" {
 			t.Errorf("for version 2 the host asks for %s, want no request for a disabled key", r.listRefusedKeys())
@@ -199,7 +200,7 @@ func TestOldKeysOutlastADisabledVersion(t *testing.T) {
 func TestTableWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, true)
-		mustCall(t, r.deployNext("p", "v1", Settings{}), "put", "k", "v")
+		mustCall(t, r.deployNext("p", "v1", client.Settings{}), "put", "k", "v")
 		if err := r.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -224,10 +225,10 @@ func TestLostRotationIsNamed(t *testing.T) {
 		r := newRotatingSite(t, false)
 		r.cfg.Registers, r.cfg.NoFreshnessUnsafe, r.cfg.Runtime, r.target.Runtime = nil, true, policyRuntime, policyRuntime
 		r.restartHost()
-		mustCall(t, r.deployNext("read", "v1", Settings{}), "put", "k", "v")
+		mustCall(t, r.deployNext("read", "v1", client.Settings{}), "put", "k", "v")
 		files, store := r.cfg.Files.(*persisttest.Files), storeName(r.projectID("read"))
 		before := files.Clone()
-		mustCall(t, r.deployNext("p", "v1", Settings{}), "put", "k", "v")
+		mustCall(t, r.deployNext("p", "v1", client.Settings{}), "put", "k", "v")
 		r.policy.Rotate()
 		r.awaitKeyChange()
 		r.deploy("later", "v1", 1)
@@ -244,7 +245,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 		r.policy = workloadkeystest.NewPolicy("p")
 		r.restartHost()
 		expectBusyWithAdvice(t, "'claviger repair'", r.client("p", "v1"), "get", "k")
-		if err := expectRefusal(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
+		if err := expectRefusal(t, r.client("later", "v1"), client.CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
 			t.Errorf("a project that began under the lost version: %v, want advice to run claviger repair", err)
 		}
 		for range 2 { // a refusal does not make the caller forget

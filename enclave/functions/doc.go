@@ -8,28 +8,28 @@
 // # Projects
 //
 // Functions belong to a project, and a project belongs to the owner of an Ed25519 key. Its id is the hash of that key and
-// the project's name ([ProjectIDOf]). A deployment is a bundle of code with a sequence number, which the owner signs
-// ([SignDeployment]). The Host keeps the code and data of each project in one encrypted store.
+// the project's name ([client.ProjectIDOf]). A deployment is a bundle of code with a sequence number, which the owner signs
+// ([client.SignDeployment]). The Host keeps the code and data of each project in one encrypted store.
 //
 // # Calls
 //
 // The client encrypts a call to a key that only the runtime can have. The call names the runtime, the project, the function
-// and the code hash. If other code is deployed, the runtime refuses the call before anything runs ([ErrCodeHashMismatch]).
+// and the code hash. If other code is deployed, the runtime refuses the call before anything runs ([client.ErrCodeHashMismatch]).
 // The untrusted host sees these names, and it sees sizes and resource use in coarse steps.
 //
-// Every reply is encrypted to the caller, including refusals. So a [CallError] comes from the enclave. A [Problem] comes
+// Every reply is encrypted to the caller, including refusals. So a [client.CallError] comes from the enclave. A [client.Problem] comes
 // from the untrusted host, and proves nothing.
 //
 // A call runs at most once. It names a session of the running Host and an invocation id. A session remembers its ids, and
-// once a Host has forgotten a session, it refuses all calls that name it. So a replay is refused ([ErrDuplicate],
-// [ErrStaleSession]) by the same process, after a restart, and on another machine. This needs no write for each call. If
+// once a Host has forgotten a session, it refuses all calls that name it. So a replay is refused ([client.ErrDuplicate],
+// [client.ErrStaleSession]) by the same process, after a restart, and on another machine. This needs no write for each call. If
 // the session has ended, nobody can tell whether the call has run, so a client reports an unknown outcome.
 //
 // A call is one transaction. Its changes become durable together, after the function has returned and before the reply is
 // sent. A call that fails stores nothing. The calls of a project behave as if they ran one after the other, and are
 // committed in groups.
 //
-// [Client.Start] begins an asynchronous call. Such a call, and each run of a schedule in [Settings], is a job in the
+// [client.Client.Start] begins an asynchronous call. Such a call, and each run of a schedule in [client.Settings], is a job in the
 // project's store until it has ended. The end of the job, its result and the function's changes are one transaction. A
 // background worker runs the jobs and schedules. After a restart, it finds their projects in the catalog.
 //
@@ -62,9 +62,9 @@
 // signed for a single use and encrypted to the runtime. The owner can read what a call logs only if the Settings ask for
 // that and the caller agrees.
 //
-// [Settings.Data] says whether all code of a project shares its data, or each version has its own. A version hands over data
-// with kv.release, and the next one names that version in [Settings.Continues]. The store remembers from which code its data
-// came. Callers say what they accept, with [Target.Promise] and [Target.Codes].
+// [client.Settings.Data] says whether all code of a project shares its data, or each version has its own. A version hands over data
+// with kv.release, and the next one names that version in [client.Settings.Continues]. The store remembers from which code its data
+// came. Callers say what they accept, with [client.Target.Promise] and [client.Target.Codes].
 //
 // # Limits
 //
@@ -88,6 +88,6 @@
 // reply. Runtimes refuse unknown fields, so they never ignore a caller's requirement. The header proves nothing. If a host
 // makes its runtime look older, the client does without later features, or fails with [client.ErrOutdated].
 //
-// A signed or stored document, such as a [Deployment], is not adapted in this way. Its [Settings] have named members, and a
+// A signed or stored document, such as a [client.Deployment], is not adapted in this way. Its [client.Settings] have named members, and a
 // runtime refuses unknown ones.
 package functions

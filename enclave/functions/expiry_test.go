@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 )
 
@@ -46,7 +47,7 @@ func TestEntriesExpire(t *testing.T) {
 	clock.advance(10*time.Second - time.Millisecond)
 	want("a", `"1"`)
 	clock.advance(time.Millisecond)
-	expectRefusal(t, c, CodeScript, "putThenThrow", "x", "y") // a failed call must not bring expired entries back
+	expectRefusal(t, c, client.CodeScript, "putThenThrow", "x", "y") // a failed call must not bring expired entries back
 	want("a", "null")
 	want("b", "null")
 	want("c", `"2"`)

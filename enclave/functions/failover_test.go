@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
@@ -45,16 +46,16 @@ func TestReplacedPrimaryDoesNotReportNewProjectMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &failoverTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
-		mustCall(t, s.deployNext("p", "v1", Settings{}), "add", "a")
+		mustCall(t, s.deployNext("p", "v1", client.Settings{}), "add", "a")
 		c := s.addHost().client("p", "v1")
 		s.partitionHosts()
 		table.old.Store(true)
 		table.stays.Store(true)
-		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrBusy) {
+		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, client.ErrBusy) {
 			t.Errorf("while only the replaced primary answers: %v, want ErrBusy", err)
 		}
 		before := table.writes.Load()
-		expectRefusal(t, s.clientAt(1, "invented", "v1"), CodeProjectNotFound, "get", "a")
+		expectRefusal(t, s.clientAt(1, "invented", "v1"), client.CodeProjectNotFound, "get", "a")
 		if table.writes.Load() != before {
 			t.Error("a call to a nonexistent project caused a database write")
 		}
@@ -70,14 +71,14 @@ func TestUnknownProjectFailsFastDuringAClusterOutage(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) {
 			registers := c.Registers
 			c.Table = &failoverTable{Table: new(persisttest.Table)}
-			c.Registers = func(id ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
+			c.Registers = func(id client.ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
 		})
 		c := s.client("invented", "v1")
 		on.Store(true)
 		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "get", args("a"))
-			if took := time.Since(begin); !errors.Is(err, ErrBusy) || took > most {
+			if took := time.Since(begin); !errors.Is(err, client.ErrBusy) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
 			time.Sleep(site.Pulse + catalog.StoreTimeout)

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -316,7 +317,7 @@ type testHost struct {
 	host   *Host
 	server *httptest.Server
 	owner  ed25519.PrivateKey
-	target Target
+	target client.Target
 }
 
 func newOwnerKey(t testing.TB) ed25519.PrivateKey {
@@ -350,7 +351,7 @@ func newLocalTestHost(t testing.TB, change ...func(*Config)) *testHost {
 		f(&w.cfg)
 	}
 	w.startHost()
-	w.target = Target{RuntimeKey: w.host.PublicKey(), Runtime: testRuntime, Project: w.projectID("p")}
+	w.target = client.Target{RuntimeKey: w.host.PublicKey(), Runtime: testRuntime, Project: w.projectID("p")}
 	return w
 }
 
@@ -391,9 +392,9 @@ func (w *testHost) restart() {
 	w.startServer()
 }
 
-func (w *testHost) projectID(name string) ProjectID {
+func (w *testHost) projectID(name string) client.ProjectID {
 	w.t.Helper()
-	id, err := ProjectIDOf(w.owner.Public().(ed25519.PublicKey), name)
+	id, err := client.ProjectIDOf(w.owner.Public().(ed25519.PublicKey), name)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -401,15 +402,15 @@ func (w *testHost) projectID(name string) ProjectID {
 }
 
 // client returns a client that pins code in the project of that name.
-func (w *testHost) client(project, code string) *Client {
+func (w *testHost) client(project, code string) *client.Client {
 	w.t.Helper()
 	target := w.target
-	target.Project, target.Code = w.projectID(project), HashCode([]byte(code))
+	target.Project, target.Code = w.projectID(project), client.HashCode([]byte(code))
 	target.NoFreshnessUnsafe = w.cfg.NoFreshnessUnsafe
 	if w.server == nil {
-		return &Client{Endpoint: "http://local", HTTP: &http.Client{Transport: handlerTransport{w.host.Handler()}}, Target: target}
+		return &client.Client{Endpoint: "http://local", HTTP: &http.Client{Transport: handlerTransport{w.host.Handler()}}, Target: target}
 	}
-	return &Client{Endpoint: w.server.URL, HTTP: &http.Client{Timeout: waitTimeout}, Target: target}
+	return &client.Client{Endpoint: w.server.URL, HTTP: &http.Client{Timeout: waitTimeout}, Target: target}
 }
 
 func (w *testHost) deploy(project, code string, sequence uint64) {
@@ -433,7 +434,7 @@ func args(list ...string) []byte {
 }
 
 // mustCall makes a call that must succeed and returns the result's JSON.
-func mustCall(t testing.TB, c *Client, function string, list ...string) string {
+func mustCall(t testing.TB, c *client.Client, function string, list ...string) string {
 	t.Helper()
 	res, err := c.Call(t.Context(), function, args(list...))
 	if err != nil {
@@ -443,10 +444,10 @@ func mustCall(t testing.TB, c *Client, function string, list ...string) string {
 }
 
 // expectRefusal makes a call that the enclave must refuse with a code.
-func expectRefusal(t testing.TB, c *Client, want Code, function string, list ...string) *CallError {
+func expectRefusal(t testing.TB, c *client.Client, want client.Code, function string, list ...string) *client.CallError {
 	t.Helper()
 	res, err := c.Call(t.Context(), function, args(list...))
-	refusal, ok := errors.AsType[*CallError](err)
+	refusal, ok := errors.AsType[*client.CallError](err)
 	if !ok || refusal.Code != want || res.Value != nil {
 		t.Fatalf("%s%q: %s, %v; want the refusal %s", function, list, res.Value, err, want)
 	}
@@ -455,7 +456,7 @@ func expectRefusal(t testing.TB, c *Client, want Code, function string, list ...
 
 // renewSession makes a client fetch a new session if its own has ended, as it does by itself after a few seconds. It sends a
 // read-only order, which is retried, for a project that does not exist.
-func renewSession(t testing.TB, c *Client) {
+func renewSession(t testing.TB, c *client.Client) {
 	t.Helper()
 	_, _ = c.OwnerLog(t.Context(), newOwnerKey(t), "absent", 0)
 }

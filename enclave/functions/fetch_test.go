@@ -11,6 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 )
 
@@ -24,22 +25,22 @@ func TestFetchFollowsTheSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := newProjectOwner(t, func(c *Config) { c.Egress = egress.New(egress.Config{Permissions: egress.Permissions{Private: own}}) })
-	fails := func(c *Client, want string) {
+	fails := func(c *client.Client, want string) {
 		t.Helper()
 		if got := mustCall(t, c, "fetch", server.URL); !strings.Contains(got, want) {
 			t.Errorf("fetch returned %s, want a refusal with %q", got, want)
 		}
 	}
-	fails(o.deployNext("1", Settings{}), "is not listed")
-	c := o.deployNext("1", Settings{Fetch: []string{server.URL}})
+	fails(o.deployNext("1", client.Settings{}), "is not listed")
+	c := o.deployNext("1", client.Settings{Fetch: []string{server.URL}})
 	checkResult(t, mustCall(t, c, "fetch", server.URL), `"hello"`)
 	o.restartHost()
 	c = o.client("p", "1")
 	checkResult(t, mustCall(t, c, "fetch", server.URL), `"hello"`)
-	fails(o.deployNext("1", Settings{Fetch: []string{"https://other.example"}}), "is not listed")
-	o.expectDeployError(ErrFormat, "1", Settings{Fetch: []string{"other.example"}})
+	fails(o.deployNext("1", client.Settings{Fetch: []string{"https://other.example"}}), "is not listed")
+	o.expectDeployError(client.ErrFormat, "1", client.Settings{Fetch: []string{"other.example"}})
 
-	fails(newProjectOwner(t).deployNext("1", Settings{Fetch: []string{server.URL}}), "disabled fetch")
+	fails(newProjectOwner(t).deployNext("1", client.Settings{Fetch: []string{server.URL}}), "disabled fetch")
 }
 
 // A call that waits for a server frees its engine instance for other calls, unless it holds the write lock.
@@ -47,7 +48,7 @@ func TestWaitingForServers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o := newProjectOwner(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
-		c := o.deployNext("1", Settings{})
+		c := o.deployNext("1", client.Settings{})
 		for _, list := range [][]string{nil, {"key"}} {
 			var calls sync.WaitGroup
 			var echoed atomic.Bool
@@ -64,7 +65,7 @@ func TestWaitingForServers(t *testing.T) {
 	})
 }
 
-var mayFetch = Settings{Fetch: []string{"https://api.example"}}
+var mayFetch = client.Settings{Fetch: []string{"https://api.example"}}
 
 // withEgress switches fetch on. The fake functions only prepare requests, and send none.
 func withEgress(c *Config) { c.Egress = egress.New(egress.Config{}) }
@@ -115,14 +116,14 @@ func TestOnlySentRequestsMakeTheOutcomeUnknown(t *testing.T) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
 	c := o.deployNext(`export async function f(...urls) { for (const url of urls) await fetch(url).catch(() => {}); throw new Error("no") }`,
-		Settings{Fetch: []string{server.URL, withoutTLS, "http://127.0.0.1:1", "https://127.0.0.1:1"}})
-	for outcome, cases := range map[Outcome][][]string{
-		OutcomeNotHappened: {{unlisted}, {"http://127.0.0.1:1"}, {"https://127.0.0.1:1"}, {withoutTLS}, {unlisted, withoutTLS}},
-		OutcomeUnknown:     {{server.URL}, {server.URL + "/away"}, {server.URL + "/broken"}, {server.URL, unlisted}, {unlisted, server.URL}},
+		client.Settings{Fetch: []string{server.URL, withoutTLS, "http://127.0.0.1:1", "https://127.0.0.1:1"}})
+	for outcome, cases := range map[client.Outcome][][]string{
+		client.OutcomeNotHappened: {{unlisted}, {"http://127.0.0.1:1"}, {"https://127.0.0.1:1"}, {withoutTLS}, {unlisted, withoutTLS}},
+		client.OutcomeUnknown:     {{server.URL}, {server.URL + "/away"}, {server.URL + "/broken"}, {server.URL, unlisted}, {unlisted, server.URL}},
 	} {
 		for _, urls := range cases {
 			_, err := c.Call(t.Context(), "f", args(urls...))
-			if e, ok := errors.AsType[*CallError](err); !ok || e.Code != CodeScript || OutcomeOf(err) != outcome {
+			if e, ok := errors.AsType[*client.CallError](err); !ok || e.Code != client.CodeScript || client.OutcomeOf(err) != outcome {
 				t.Errorf("%q: %v, want %s", urls, err, outcome)
 			}
 		}

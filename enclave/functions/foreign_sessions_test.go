@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -15,7 +16,7 @@ import (
 )
 
 // deliverCall seals a call, gives it to this host, and returns what its caller is told.
-func (w *testHost) deliverCall(to Target, function string, m wire.CallMessage) error {
+func (w *testHost) deliverCall(to client.Target, function string, m wire.CallMessage) error {
 	w.t.Helper()
 	sealed, opener, err := sealCall(to, function, m, wire.Speaks)
 	if err != nil {
@@ -65,7 +66,7 @@ func TestCallForAnotherHostHasAnUnknownOutcome(t *testing.T) {
 			if err := w.deliverCall(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
-			if err := prepare(t, w).deliverCall(to, "add", m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+			if err := prepare(t, w).deliverCall(to, "add", m); !errors.Is(err, client.ErrUnknown) || errors.Is(err, client.ErrRefused) {
 				t.Errorf("the caller of a call that has run is told: %v, want ErrUnknown", err)
 			}
 		})
@@ -79,7 +80,7 @@ func TestPartitionedHostReportsAnUnknownOutcome(t *testing.T) {
 		table := &unreliableTable{Table: s.cfg.Table}
 		s.cfg.Table = table
 		other := s.addHost()
-		to := s.deployNext("p", "v1", Settings{}).Target
+		to := s.deployNext("p", "v1", client.Settings{}).Target
 		other.callAt("p", "v1", "echo")
 		s.mu.Lock()
 		s.cut["host-0"] = true
@@ -88,7 +89,7 @@ func TestPartitionedHostReportsAnUnknownOutcome(t *testing.T) {
 		time.Sleep(2 * site.Pulse)
 		for _, later := range []bool{false, true} { // a synchronous call, then an asynchronous one
 			m := wire.CallMessage{Session: wire.Session(s.firstHost().currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
-			if err := other.deliverCall(to, "add", m); !errors.Is(err, ErrUnknown) {
+			if err := other.deliverCall(to, "add", m); !errors.Is(err, client.ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v, want ErrUnknown", later, err)
 			}
 			if err := s.hosts[0].deliverCall(to, "add", m); err != nil {
@@ -108,7 +109,7 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := w.client("p", "v1")
-	c.Target.Codes = []CodeHash{HashCode([]byte("v2"))}
+	c.Target.Codes = []client.CodeHash{client.HashCode([]byte("v2"))}
 	c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodGet {
 			return handlerTransport{w.host.Handler()}.RoundTrip(r)
@@ -116,7 +117,7 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 		return handlerTransport{o.host.Handler()}.RoundTrip(r)
 	})
 	// The first call names v1, which the session's host may still run. It teaches the client that v2 is deployed here.
-	if refused := expectRefusal(t, c, CodeStaleSession, "version"); OutcomeOf(refused) != OutcomeUnknown {
+	if refused := expectRefusal(t, c, client.CodeStaleSession, "version"); client.OutcomeOf(refused) != client.OutcomeUnknown {
 		t.Errorf("the first call: %v, want an unknown outcome", refused)
 	}
 	if got := mustCall(t, c, "version"); got != `"v2"` {
@@ -130,14 +131,14 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
 	w.deployAfterNoData()
-	o, key := w.startOtherHost(persisttest.NewFiles()), make([]byte, CallerKeySize)
+	o, key := w.startOtherHost(persisttest.NewFiles()), make([]byte, client.CallerKeySize)
 	c := o.client("p", "v1")
-	none := Settings{Data: DataNone, Callers: []Caller{{Name: "a", Key: HashCallerKey(key), Functions: []string{"add", "fetch", "result"}}}}
+	none := client.Settings{Data: client.DataNone, Callers: []client.Caller{{Name: "a", Key: client.HashCallerKey(key), Functions: []string{"add", "fetch", "result"}}}}
 	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 3, none); err != nil {
 		t.Fatal(err)
 	}
 	c.Target.Key = key
-	var accepted Invocation
+	var accepted client.Invocation
 	for _, tc := range []struct {
 		name, function string
 		later          bool // the call is asynchronous
@@ -146,22 +147,22 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 		if err := w.deliverCall(c.Target, tc.function, m); err != nil {
 			t.Fatal(err)
 		}
-		if err := o.deliverCall(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+		if err := o.deliverCall(c.Target, tc.function, m); !errors.Is(err, client.ErrUnknown) || errors.Is(err, client.ErrRefused) {
 			t.Errorf("%s: the caller of a call that has run is told: %v, want ErrUnknown", tc.name, err)
 		}
-		accepted = Invocation(m.Invocation)
+		accepted = client.Invocation(m.Invocation)
 	}
-	if _, err := c.Result(t.Context(), accepted); !errors.Is(err, ErrElsewhere) {
+	if _, err := c.Result(t.Context(), accepted); !errors.Is(err, client.ErrElsewhere) {
 		t.Errorf("the result of a call that was accepted: %v, want ErrElsewhere", err)
 	}
 
 	// No host with data runs a call that requires "data: none", so for such a call a final refusal is safe.
-	c.Target.Promise = DataNone
+	c.Target.Promise = client.DataNone
 	m := wire.CallMessage{Session: wire.Session(w.host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count")}
-	if err := w.deliverCall(c.Target, "add", m); !errors.Is(err, ErrPromise) {
+	if err := w.deliverCall(c.Target, "add", m); !errors.Is(err, client.ErrPromise) {
 		t.Errorf("with data: %v, want ErrPromise", err)
 	}
-	if err := o.deliverCall(c.Target, "add", m); !errors.Is(err, ErrRefused) {
+	if err := o.deliverCall(c.Target, "add", m); !errors.Is(err, client.ErrRefused) {
 		t.Errorf("without data: %v, want ErrRefused", err)
 	}
 }
@@ -184,7 +185,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 				table := &unreliableTable{Table: s.cfg.Table}
 				s.cfg.Table = table
 				s.addHost()
-				to := s.deployNext("p", "v1", Settings{}).Target
+				to := s.deployNext("p", "v1", client.Settings{}).Target
 				s.hosts[1].callAt("p", "v1", "echo")
 				time.Sleep(2 * site.Pulse)
 				deliver := func(host int, m wire.CallMessage) error {
@@ -207,7 +208,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 				if c.forgotten {
 					time.Sleep((site.MissedExpired + 2) * site.Pulse)
 				}
-				if err := deliver(0, first); !errors.Is(err, ErrStaleSession) {
+				if err := deliver(0, first); !errors.Is(err, client.ErrStaleSession) {
 					t.Fatalf("call for the session of an unreachable host: %v, want ErrStaleSession", err)
 				}
 				again := first
@@ -219,7 +220,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 				mustCall(t, s.client("p", "v1"), "get", "count") // removes the expired result, which would reveal the duplicate
 				table.down.Store(false)
 				time.Sleep(c.back)
-				if err := deliver(1, first); !errors.Is(err, ErrStaleSession) && !errors.Is(err, ErrBusy) {
+				if err := deliver(1, first); !errors.Is(err, client.ErrStaleSession) && !errors.Is(err, client.ErrBusy) {
 					t.Errorf("late delivery of the first request: %v, want ErrStaleSession or ErrBusy", err)
 				}
 				if got := mustCall(t, s.client("p", "v1"), "get", "count"); got != `"x"` {

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/frames"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/exchange"
@@ -164,7 +165,7 @@ func BenchmarkFrames(b *testing.B) {
 	framed.Endpoint, framed.HTTP = "http://"+s.address, nil
 	plain.Endpoint, plain.HTTP = framed.Endpoint, &http.Client{Transport: transport(new(http.Transport).RoundTrip)}
 	s.awaitFrames(b, framed)
-	echo := func(c *Client) func() error {
+	echo := func(c *client.Client) func() error {
 		return func() error { _, err := c.Call(context.Background(), "echo", []byte(`["hello"]`)); return err }
 	}
 	ratiotest.Compare(b, "frames", echo(plain), echo(framed))

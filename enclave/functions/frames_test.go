@@ -20,6 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -78,7 +79,7 @@ type silentSocket struct {
 func (s silentSocket) SyscallConn() (syscall.RawConn, error) { return s.empty.SyscallConn() }
 
 // connectClient points a client at this in-memory server.
-func (s *framesServer) connectClient(t *testing.T, c *Client) *Client {
+func (s *framesServer) connectClient(t *testing.T, c *fnclient.Client) *fnclient.Client {
 	empty, other, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +94,7 @@ func (s *framesServer) connectClient(t *testing.T, c *Client) *Client {
 }
 
 // warmUpFrames makes two calls, after which the client has upgraded a connection to frames.
-func warmUpFrames(t *testing.T, c *Client) *Client {
+func warmUpFrames(t *testing.T, c *fnclient.Client) *fnclient.Client {
 	t.Helper()
 	for range 2 {
 		mustCall(t, c, "echo")
@@ -115,7 +116,7 @@ func (s *framesServer) expectCallCounts(t *testing.T, what string, framed, poste
 }
 
 // inFrames runs a test in fake time, with a client whose next call goes in a frame.
-func inFrames(t *testing.T, test func(*testing.T, *testHost, *framesServer, *Client)) {
+func inFrames(t *testing.T, test func(*testing.T, *testHost, *framesServer, *fnclient.Client)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
@@ -128,7 +129,7 @@ func inFrames(t *testing.T, test func(*testing.T, *testHost, *framesServer, *Cli
 // A large call works in frames, and releases its share of the memory budget for bodies. If that budget is exhausted, a small call still
 // succeeds, but a large one gets ErrBusy, and the client's next call uses HTTP.
 func TestFramesCarryLargeBodies(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		large := strings.Repeat("x", 200_000)
 		s.expectCallCounts(t, "a large call", 1, 0, func() {
 			if got := mustCall(t, c, "echo", large); got != `["`+large+`"]` {
@@ -141,7 +142,7 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 		defer w.host.bodies.Release(bodyBudgetBytes)
 		s.expectCallCounts(t, "with the body budget exhausted", 2, 0, func() {
 			mustCall(t, c, "echo", "small")
-			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, ErrBusy) {
+			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, fnclient.ErrBusy) {
 				t.Errorf("the large call: %v, want ErrBusy", err)
 			}
 		})
@@ -150,7 +151,7 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 }
 
 func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		s.expectCallCounts(t, "a caller that waits", 2, 0, func() {
 			go func() { w.awaitPausedCall(); time.Sleep(time.Second); w.resumeCall() }()
 			mustCall(t, c, "wait")
@@ -159,7 +160,7 @@ func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
 		s.expectCallCounts(t, "a caller that leaves", 1, 0, func() {
 			ctx, leave := context.WithCancel(t.Context())
 			go func() { w.awaitPausedCall(); leave() }()
-			if _, err := c.Call(ctx, "wait", args()); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknown) {
+			if _, err := c.Call(ctx, "wait", args()); !errors.Is(err, context.Canceled) || !errors.Is(err, fnclient.ErrUnknown) {
 				t.Errorf("cancelled call: %v, want context.Canceled and ErrUnknown", err)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -171,12 +172,12 @@ func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
 }
 
 func TestFramesKeepTheClientsTimeout(t *testing.T) {
-	inFrames(t, func(t *testing.T, _ *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, _ *testHost, s *framesServer, c *fnclient.Client) {
 		c.HTTP.Timeout = time.Second
 		s.expectCallCounts(t, "a slow call", 1, 0, func() {
 			began := time.Now()
 			_, err := c.Call(t.Context(), "wait", args())
-			if failed, ok := errors.AsType[*url.Error](err); !ok || !failed.Timeout() || !errors.Is(err, ErrUnknown) || time.Since(began) != time.Second {
+			if failed, ok := errors.AsType[*url.Error](err); !ok || !failed.Timeout() || !errors.Is(err, fnclient.ErrUnknown) || time.Since(began) != time.Second {
 				t.Errorf("the call ended after %v with %v, want a timeout with ErrUnknown after 1s", time.Since(began), err)
 			}
 		})
@@ -185,7 +186,7 @@ func TestFramesKeepTheClientsTimeout(t *testing.T) {
 
 // A server that is shutting down waits for a running call in frames, and delivers its reply.
 func TestFramesFinishACallAtTheStop(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		go func() {
 			w.awaitPausedCall()
 			s.stop()
@@ -203,7 +204,7 @@ func TestFramesFinishACallAtTheStop(t *testing.T) {
 // A load balancer can reroute HTTP requests, but not frames. So the client falls back to HTTP if the host is not ready, or may
 // have frozen since the last call.
 func TestCallsReturnToHTTP(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		echo := func() { mustCall(t, c, "echo") }
 		time.Sleep(2 * time.Second)
 		s.expectCallCounts(t, "after a rest", 0, 1, echo)
@@ -224,7 +225,7 @@ func TestCallsReturnToHTTP(t *testing.T) {
 }
 
 func TestRareCallsAndCookiesStayOnHTTP(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		withLogin := w.client("p", "v1")
 		withLogin.Endpoint, withLogin.HTTP = c.Endpoint, &http.Client{Transport: c.HTTP.Transport, Jar: must(cookiejar.New(nil))}
 		s.expectCallCounts(t, "with cookies", 0, 4, func() { warmUpFrames(t, warmUpFrames(t, withLogin)) })
@@ -242,7 +243,7 @@ func TestRareCallsAndCookiesStayOnHTTP(t *testing.T) {
 
 // Released clients send POST only. They share sessions, data and the check for duplicates with clients in frames.
 func TestReleasedClientsCallBesideFrames(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *fnclient.Client) {
 		released := s.connectClient(t, w.client("p", "v1"))
 		released.HTTP.Transport = transport(released.HTTP.Transport.RoundTrip) // wrapping the transport keeps the client from upgrading
 		s.expectCallCounts(t, "in turns", 3, 4, func() {
@@ -321,7 +322,7 @@ func TestFramesAreRelayed(t *testing.T) {
 				t.Errorf("the result has %d bytes, want the 200000 bytes echoed", len(got))
 			}
 			lose.Store(true)
-			if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
+			if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, fnclient.ErrUnknown) {
 				t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 			}
 			mustCall(t, c, "echo")
@@ -346,22 +347,22 @@ func TestFramesKeepTheLimitsOfACaller(t *testing.T) {
 			c := warmUpFrames(t, s.connectClient(t, client(at)))
 			go func() { _, _ = client(owner).Call(t.Context(), "sleep", args()) }()
 			hosts.awaitPausedCall()
-			s.expectCallCounts(t, "beside a call over HTTP", 1, 0, func() { expectRefusal(t, c, CodeRate, "echo") })
+			s.expectCallCounts(t, "beside a call over HTTP", 1, 0, func() { expectRefusal(t, c, fnclient.CodeRate, "echo") })
 			hosts.resumeCall()
 			s.expectCallCounts(t, "before a call over HTTP", 1, 0, func() {
 				go func() { _, _ = c.Call(t.Context(), "sleep", args()) }()
 				hosts.awaitPausedCall()
-				expectRefusal(t, client(owner), CodeRate, "echo")
+				expectRefusal(t, client(owner), fnclient.CodeRate, "echo")
 				hosts.resumeCall()
 			})
-			c.Target.Key = []byte(strings.Repeat("x", CallerKeySize))
-			s.expectCallCounts(t, "with another key", 1, 0, func() { expectRefusal(t, c, CodeCaller, "echo") })
+			c.Target.Key = []byte(strings.Repeat("x", fnclient.CallerKeySize))
+			s.expectCallCounts(t, "with another key", 1, 0, func() { expectRefusal(t, c, fnclient.CodeCaller, "echo") })
 		}
 	})
 }
 
 // awaitFrames makes calls on a real network until one goes in a frame.
-func (s *framesServer) awaitFrames(t testing.TB, c *Client) {
+func (s *framesServer) awaitFrames(t testing.TB, c *fnclient.Client) {
 	t.Helper()
 	for began := time.Now(); time.Since(began) < waitTimeout; {
 		posted := s.posted.Load()

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
@@ -28,7 +29,7 @@ type Binding struct {
 	Runtime string // the constraint
 	Keys    KeySource
 	// Registers returns the rollback register of a project's store, as in Config. It is nil for a host without registers.
-	Registers func(ProjectID) persist.Register
+	Registers func(client.ProjectID) persist.Register
 }
 
 // Handover migrates projects from the keys of a single build to the keys of a policy that operators have named. Only that
@@ -41,7 +42,7 @@ type Handover struct {
 	From, To Binding // the registers of From must implement persist.RemovableRegister
 	// Copied returns a second register of From for each project, which holds the digest of the project's copy. It is nil if From
 	// has no registers.
-	Copied func(ProjectID) persist.Register
+	Copied func(client.ProjectID) persist.Register
 	// Table, if it is set, also holds projects of From. They are migrated into Files, which needs space for all of them, and the
 	// Host of To later migrates them back. All Hosts of the Table must have stopped, and only one Handover may run.
 	Table  persist.Table
@@ -61,7 +62,7 @@ type handoverRun struct {
 // It returns how many projects it has migrated, and how many it could not. The log gives the reasons.
 func (h *Handover) Run(ctx context.Context) (moved, leftBehind int, err error) {
 	if h.From.Registers != nil && h.To.Registers == nil {
-		return 0, 0, fmt.Errorf("%w: projects with rollback registers need To.Registers", ErrConfig)
+		return 0, 0, fmt.Errorf("%w: projects with rollback registers need To.Registers", client.ErrConfig)
 	}
 	pages := persist.NewCache(handoverCacheBytes)
 	r := &handoverRun{
@@ -141,7 +142,7 @@ func (r *handoverRun) newStoreHandover(id, keyID wire.ProjectID) *stores.Handove
 	s.From.Files = r.Files
 	s.To.Files = r.Files
 	if r.Copied != nil {
-		s.Copied = r.Copied(ProjectID(keyID))
+		s.Copied = r.Copied(client.ProjectID(keyID))
 	}
 	return s
 }
@@ -194,7 +195,7 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 		return err
 	}
 	settings, _ := wire.ParseSettings(in.deployment.Settings)
-	if settings.Data == DataNone {
+	if settings.Data == client.DataNone {
 		if err := lastdeploy.Pass(ctx, r.from.ClusterRegister, r.to.ClusterRegister, id, in.receipt); err != nil {
 			return err
 		}
@@ -209,7 +210,7 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 		}
 		defer key.Destroy()
 		values[entry] = key.Reveal()
-		if settings.Data == DataNone { // hosts that get the project later must not derive the policy's key instead
+		if settings.Data == client.DataNone { // hosts that get the project later must not derive the policy's key instead
 			shared := workloadkeys.Shared{Source: r.to.Keys, Name: name, First: r.to.Keys.Live().Newest}
 			const notPolicyKey = 0 // in place of a key version, because the key is the build's
 			if err := shared.Publish(ctx, key, notPolicyKey); err != nil && !errors.Is(err, workloadkeys.ErrOtherKey) {
@@ -233,7 +234,7 @@ func (r *handoverRun) drainTable(ctx context.Context) (err error) {
 	// the hosts' store. Read it before the migration, so that the swap below detects a concurrent Handover.
 	var removals uint64
 	if r.Copied != nil {
-		removals, _, err = r.Copied(ProjectID(catalog.HostsID)).Read(ctx)
+		removals, _, err = r.Copied(client.ProjectID(catalog.HostsID)).Read(ctx)
 		if err != nil {
 			return err
 		}
@@ -255,7 +256,7 @@ func (r *handoverRun) drainTable(ctx context.Context) (err error) {
 	if r.Copied != nil {
 		var nonce [32]byte
 		_, _ = rand.Read(nonce[:]) // never fails
-		if err := r.Copied(ProjectID(catalog.HostsID)).Swap(ctx, removals+1, nonce); err != nil {
+		if err := r.Copied(client.ProjectID(catalog.HostsID)).Swap(ctx, removals+1, nonce); err != nil {
 			return fmt.Errorf("functions: retiring this build's shared host store; if another host has already done that, restart this one: %w", err)
 		}
 	}

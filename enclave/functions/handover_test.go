@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
@@ -20,14 +21,14 @@ const (
 type fakeBinding struct {
 	runtime   string
 	keys      testKeys
-	registers map[ProjectID]persist.Register
+	registers map[client.ProjectID]persist.Register
 }
 
 func newFakeBinding(t testing.TB, runtime string, b byte) *fakeBinding {
-	return &fakeBinding{runtime, newKeys(t, b), map[ProjectID]persist.Register{}}
+	return &fakeBinding{runtime, newKeys(t, b), map[client.ProjectID]persist.Register{}}
 }
 
-func (b *fakeBinding) registerFor(id ProjectID) persist.Register {
+func (b *fakeBinding) registerFor(id client.ProjectID) persist.Register {
 	if b.registers[id] == nil {
 		b.registers[id] = new(persisttest.Register)
 	}
@@ -101,7 +102,7 @@ func TestHandover(t *testing.T) {
 
 func checkHandover(t *testing.T, fresh bool) {
 	e := newHandoverFixture(t, fresh)
-	e.deployWithSettings("v1", 1, Settings{Data: DataCode, Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["often"]`)}}})
+	e.deployWithSettings("v1", 1, client.Settings{Data: client.DataCode, Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["often"]`)}}})
 	c := e.client("p", "v1")
 	mustCall(t, c, "put", "k", "one")
 	codeKey := mustCall(t, c, "codeKey")
@@ -138,7 +139,7 @@ func checkHandover(t *testing.T, fresh bool) {
 	if res, err := c.Result(t.Context(), job); err != nil || string(res.Value) != `"v1"` {
 		t.Errorf(`result from before the handover: %s, %v, want "v1"`, res.Value, err)
 	}
-	if _, err := e.client("q", "v2").Deploy(t.Context(), e.owner, "q", []byte("v2"), 3); !errors.Is(err, ErrStaleSequence) {
+	if _, err := e.client("q", "v2").Deploy(t.Context(), e.owner, "q", []byte("v2"), 3); !errors.Is(err, client.ErrStaleSequence) {
 		t.Errorf("deploy with a sequence number from before the handover: %v, want ErrStaleSequence", err)
 	}
 	e.deploy("q", "v2", 4)
@@ -161,16 +162,16 @@ func checkHandover(t *testing.T, fresh bool) {
 	// The untrusted host tries the old files with the old build, with the policy, in a second handover, and with registers turned
 	// off.
 	e.restartAs(old.Clone(), e.build)
-	expectRefusal(t, e.client("p", "v1"), CodeStorage, "get", "k")
+	expectRefusal(t, e.client("p", "v1"), client.CodeStorage, "get", "k")
 	e.restartAs(old.Clone(), e.policy)
-	expectRefusal(t, e.client("p", "v1"), CodeStorage, "get", "k")
+	expectRefusal(t, e.client("p", "v1"), client.CodeStorage, "get", "k")
 	again := old.Clone()
 	if moved, left, err := e.runHandover(again); err != nil || moved != 0 || left < 2 {
 		t.Errorf("handover of the old files: %d moved, %d left, %v, want all left", moved, left, err)
 	}
 	e.hasRegisters = false
 	e.restartAs(old.Clone(), e.build)
-	expectRefusal(t, e.client("p", "v1"), CodeStorageRolledBack, "get", "k")
+	expectRefusal(t, e.client("p", "v1"), client.CodeStorageRolledBack, "get", "k")
 	if moved, left, err := e.runHandover(old.Clone()); err != nil || moved != 0 || left < 2 {
 		t.Errorf("handover of the old files without registers: %d moved, %d left, %v, want all left", moved, left, err)
 	}

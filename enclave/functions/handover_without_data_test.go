@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -53,7 +54,7 @@ func TestHandoverBringsNoDeletedCodeBack(t *testing.T) {
 		key := mustCall(t, e.client("p", "v1"), "key")
 		second.deleteProject("p")
 		e.restartLocal(t)
-		expectRefusal(t, e.client("p", "v1"), CodeElsewhere, "key")
+		expectRefusal(t, e.client("p", "v1"), client.CodeElsewhere, "key")
 		if err := e.host.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -94,7 +95,7 @@ func (r *recoveredRegister) Prove(_ context.Context, receipt []byte) error {
 func TestHandoverWithoutDataAfterARecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, common := newHandoverFixture(t, true), new(recoveredRegister)
-		e.build.registers[ProjectID(lastdeploy.ID(wire.ProjectID(e.projectID("p"))))] = common
+		e.build.registers[client.ProjectID(lastdeploy.ID(wire.ProjectID(e.projectID("p"))))] = common
 		c, err := e.deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -19,7 +20,7 @@ import (
 type rollbackHost struct {
 	*testHost
 	files   *persisttest.Files
-	callers []*Client
+	callers []*client.Client
 }
 
 func newRollbackHost(t *testing.T, change ...func(*Config)) *rollbackHost {
@@ -35,7 +36,7 @@ func (p *rollbackHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	return handlerTransport{p.host.Handler()}.RoundTrip(r)
 }
 
-func (p *rollbackHost) newCaller() *Client {
+func (p *rollbackHost) newCaller() *client.Client {
 	c := p.client("p", "v1")
 	c.HTTP = &http.Client{Transport: p}
 	p.callers = append(p.callers, c)
@@ -66,18 +67,18 @@ func (p *rollbackHost) restartOnDisk(files *persisttest.Files) {
 
 // expectRollbackDetected checks that all kinds of requests of c fail with ErrOlderState before any function runs: reads, writes, calls without
 // kv, asynchronous calls and queries for results.
-func (p *rollbackHost) expectRollbackDetected(c *Client, what string) {
+func (p *rollbackHost) expectRollbackDetected(c *client.Client, what string) {
 	p.t.Helper()
 	ran := p.runner.ran.Load()
 	for _, function := range []string{"get", "put", "echo"} {
-		if e := expectRefusal(p.t, c, CodeOlderState, function, "a", "b"); !errors.Is(e, ErrOlderState) {
+		if e := expectRefusal(p.t, c, client.CodeOlderState, function, "a", "b"); !errors.Is(e, client.ErrOlderState) {
 			p.t.Errorf("%s: %v, want ErrOlderState", what, e)
 		}
 	}
-	if _, err := c.Start(p.t.Context(), "get", args("a")); !errors.Is(err, ErrOlderState) {
+	if _, err := c.Start(p.t.Context(), "get", args("a")); !errors.Is(err, client.ErrOlderState) {
 		p.t.Errorf("%s: asynchronous call: %v, want ErrOlderState", what, err)
 	}
-	if _, err := c.Result(p.t.Context(), Invocation(wire.NewInvocation())); !errors.Is(err, ErrOlderState) {
+	if _, err := c.Result(p.t.Context(), client.Invocation(wire.NewInvocation())); !errors.Is(err, client.ErrOlderState) {
 		p.t.Errorf("%s: a result: %v, want ErrOlderState", what, err)
 	}
 	if n := p.runner.ran.Load() - ran; n != 0 {
@@ -132,7 +133,7 @@ func TestHostDeletesData(t *testing.T) {
 	c := p.newCaller()
 	mustCall(t, c, "put", "a", "1")
 	p.restartOnDisk(persisttest.NewFiles())
-	expectRefusal(t, c, CodeProjectNotFound, "get", "a")
+	expectRefusal(t, c, client.CodeProjectNotFound, "get", "a")
 	p.deploy("p", "v1", 1)
 	p.expectRollbackDetected(c, "the first deployment again")
 }
@@ -176,7 +177,7 @@ func TestRunningHostDetectsARollback(t *testing.T) {
 		}
 	}
 	put(old)
-	expectRefusal(t, p.newCaller(), CodeOlderState, "echo")
+	expectRefusal(t, p.newCaller(), client.CodeOlderState, "echo")
 	p.expectRollbackDetected(c, "a caller who knows")
 	put(newest)
 	checkResult(t, mustCall(t, c, "get", "a"), `"1"`)
@@ -191,8 +192,8 @@ func (p *rollbackHost) countTerms() int { return p.countKeys("p", "s/reign/") }
 // Ordinary events, such as restarts, redeployments and failed writes, cause no false report of a rollback.
 func TestHistoriesWithoutARollback(t *testing.T) {
 	t.Parallel()
-	for name, history := range map[string]func(t *testing.T, p *rollbackHost, c *Client){
-		"restarts": func(t *testing.T, p *rollbackHost, c *Client) {
+	for name, history := range map[string]func(t *testing.T, p *rollbackHost, c *client.Client){
+		"restarts": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			for i := range 5 {
 				p.restartOnDisk(p.files)
 				if i%2 == 0 {
@@ -200,24 +201,24 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 				}
 			}
 		},
-		"another host, and back": func(t *testing.T, p *rollbackHost, c *Client) {
+		"another host, and back": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			p.restartOnDisk(p.snapshotDisk())
 			mustCall(t, p.newCaller(), "put", "b", "1")
 			mustCall(t, c, "get", "b")
 			p.restartOnDisk(p.snapshotDisk())
 			mustCall(t, p.newCaller(), "put", "b", "2")
 		},
-		"a new version": func(t *testing.T, p *rollbackHost, c *Client) {
+		"a new version": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			p.deploy("p", "v2", 2)
 			p.deploy("p", "v1", 3)
 		},
-		"deleted by its owner and deployed anew": func(t *testing.T, p *rollbackHost, c *Client) {
+		"deleted by its owner and deployed anew": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			if _, err := p.ownerClient().Delete(t.Context(), p.owner, "p"); err != nil {
 				t.Fatal(err)
 			}
 			p.deploy("p", "v1", 1)
 		},
-		"deleted twice, with a restart between": func(t *testing.T, p *rollbackHost, c *Client) {
+		"deleted twice, with a restart between": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			for range 2 {
 				if _, err := p.ownerClient().Delete(t.Context(), p.owner, "p"); err != nil {
 					t.Fatal(err)
@@ -226,21 +227,21 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 				p.deploy("p", "v1", 1)
 			}
 		},
-		"a power loss": func(t *testing.T, p *rollbackHost, c *Client) {
+		"a power loss": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			p.restartOnDisk(p.files.Crash(func(int) int { return 0 })) // no unsynced byte survives
 		},
-		"an answer that got lost": func(t *testing.T, p *rollbackHost, c *Client) {
+		"an answer that got lost": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			c.HTTP.Transport = replyDropper{p}
 			if _, err := c.Call(t.Context(), "put", args("b", "1")); err == nil {
 				t.Error("the call succeeded although its reply was dropped")
 			}
 			c.HTTP.Transport = p
 		},
-		"functions that fail": func(t *testing.T, p *rollbackHost, c *Client) {
-			expectRefusal(t, c, CodeScript, "putThenThrow", "b", "1")
-			expectRefusal(t, c, CodeStorageFull, "putAndSwallow", "b", "1")
+		"functions that fail": func(t *testing.T, p *rollbackHost, c *client.Client) {
+			expectRefusal(t, c, client.CodeScript, "putThenThrow", "b", "1")
+			expectRefusal(t, c, client.CodeStorageFull, "putAndSwallow", "b", "1")
 		},
-		"a disk that refuses a write": func(t *testing.T, p *rollbackHost, c *Client) {
+		"a disk that refuses a write": func(t *testing.T, p *rollbackHost, c *client.Client) {
 			p.files.FailAt(1, false)
 			if _, err := c.Call(t.Context(), "put", args("b", "1")); err == nil {
 				t.Error("the call succeeded although the disk write failed")
@@ -255,7 +256,7 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 			mustCall(t, reader, "get", "a")
 			mustCall(t, idle, "echo")
 			history(t, p, reader)
-			for _, c := range []*Client{writer, reader, idle} {
+			for _, c := range []*client.Client{writer, reader, idle} {
 				mustCall(t, c, "get", "a")
 				mustCall(t, c, "put", "a", "2")
 			}
@@ -330,9 +331,9 @@ func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	p := newRollbackHost(t)
 	c := p.newCaller()
 	var before, accepted *persisttest.Files
-	var id Invocation
+	var id client.Invocation
 	err := error(nil)
-	for !errors.Is(err, ErrPending) { // retry until the snapshot was taken while the call was still pending
+	for !errors.Is(err, client.ErrPending) { // retry until the snapshot was taken while the call was still pending
 		before = p.snapshotDisk()
 		if id, err = c.Start(t.Context(), "put", args("a", "1")); err != nil {
 			t.Fatal(err)
@@ -341,7 +342,7 @@ func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 		_, err = c.Result(t.Context(), id)
 	}
 	for deadline := time.Now().Add(waitTimeout); ; {
-		if _, err = c.Result(t.Context(), id); !errors.Is(err, ErrPending) || time.Now().After(deadline) {
+		if _, err = c.Result(t.Context(), id); !errors.Is(err, client.ErrPending) || time.Now().After(deadline) {
 			break
 		}
 	}
@@ -351,7 +352,7 @@ func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	p.restartOnDisk(before)
 	p.expectRollbackDetected(c, "a call that was taken is gone")
 	p.restartOnDisk(accepted)
-	if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrOlderState) {
+	if _, err := c.Result(t.Context(), id); !errors.Is(err, client.ErrOlderState) {
 		t.Errorf("Result after a rollback to the pending call: %v, want ErrOlderState", err)
 	}
 }
@@ -361,7 +362,7 @@ func TestSchedulesNeitherFakeNorHideARollback(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		p := newRollbackHost(t)
-		p.deployWithSettings("v1", 2, Settings{Schedules: []Schedule{{Every: 10 * time.Minute, Function: "add", Args: []byte(`["n"]`)}}})
+		p.deployWithSettings("v1", 2, client.Settings{Schedules: []client.Schedule{{Every: 10 * time.Minute, Function: "add", Args: []byte(`["n"]`)}}})
 		runs := func() {
 			time.Sleep(time.Hour + time.Minute)
 			synctest.Wait()
@@ -449,7 +450,7 @@ func TestMovedHistory(t *testing.T) {
 	}
 	mustCall(t, c, "put", "a", "5")
 	p.expectRollbackDetected(fooled, "rolled back before the move")
-	if err := o.Inherit(t.Context(), newOwnerKey(t), "p", exported); !errors.Is(err, ErrProjectNotFound) {
+	if err := o.Inherit(t.Context(), newOwnerKey(t), "p", exported); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("Inherit by another owner: %v, want ErrProjectNotFound", err)
 	}
 	for _, bad := range [][]byte{nil, {1}, make([]byte, 2*history.MaxTerms*len(history.State{}))} {
@@ -490,7 +491,7 @@ func TestConflicts(t *testing.T) {
 	before := marksOf(c)
 	p.switchTo(loser)
 	for range 2 { // the conflict shows first at the register, and then when the store reopens
-		expectRefusal(t, c, CodeStorageRolledBack, "put", "a", "3")
+		expectRefusal(t, c, client.CodeStorageRolledBack, "put", "a", "3")
 	}
 	was, _ := loser.pool.Marks.Open(wire.ProjectID(p.projectID("p")), before[0])
 	if is, ok := loser.pool.Marks.Open(wire.ProjectID(p.projectID("p")), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
@@ -502,7 +503,7 @@ func TestConflicts(t *testing.T) {
 	// A swap with an unknown outcome is resolved when the store reopens.
 	for _, lost := range []func(){func() { register.Refuse = 2 }, func() { register.LoseAnswer = 2 }} {
 		lost()
-		expectRefusal(t, c, CodeStorage, "put", "a", "4")
+		expectRefusal(t, c, client.CodeStorage, "put", "a", "4")
 		mustCall(t, c, "get", "a")
 		mustCall(t, c, "put", "a", "5")
 		checkResult(t, mustCall(t, c, "get", "a"), `"5"`)

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"sync/atomic"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
@@ -124,11 +125,11 @@ func (h *Host) newPool() *project.Pool {
 }
 
 // byWireID adapts Config.Registers for the internal packages. A nil function stays nil.
-func byWireID(registers func(ProjectID) persist.Register) func(wire.ProjectID) persist.Register {
+func byWireID(registers func(client.ProjectID) persist.Register) func(wire.ProjectID) persist.Register {
 	if registers == nil {
 		return nil
 	}
-	return func(id wire.ProjectID) persist.Register { return registers(ProjectID(id)) }
+	return func(id wire.ProjectID) persist.Register { return registers(client.ProjectID(id)) }
 }
 
 // PublicKey returns the newest raw X25519 key that calls are encrypted to. Clients must get it from the key service instead.

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
@@ -27,7 +28,7 @@ import (
 func TestProjectLifecycle(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
-	expectRefusal(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("p", "v1"), client.CodeProjectNotFound, "echo")
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	if got := mustCall(t, c, "echo", "a", "b"); got != `["a","b"]` {
@@ -35,7 +36,7 @@ func TestProjectLifecycle(t *testing.T) {
 	}
 	mustCall(t, c, "put", "k", "value")
 	w.deploy("p", "v2", 7) // another version keeps the data
-	expectRefusal(t, c, CodeHashMismatch, "get", "k")
+	expectRefusal(t, c, client.CodeHashMismatch, "get", "k")
 	c = w.client("p", "v2")
 	if got := mustCall(t, c, "get", "k"); got != `"value"` {
 		t.Fatalf(`after an upgrade: %s, want "value"`, got)
@@ -93,16 +94,16 @@ func TestFailedCallsLeaveNothing(t *testing.T) {
 	w := newTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	e := expectRefusal(t, c, CodeScript, "putThenThrow", "k", "v")
+	e := expectRefusal(t, c, client.CodeScript, "putThenThrow", "k", "v")
 	if e.Name != "Error" || e.Message != "secret text" || e.Stack != "at f" || len(e.Logs) != 1 {
 		t.Errorf("the caller does not get the error: %+v", e)
 	}
 	if n := w.runner.ran.Load(); n != 1 {
 		t.Errorf("a call that failed ran %d times, want 1", n)
 	}
-	expectRefusal(t, c, CodeStorageFull, "putAndSwallow", "k", "v")
-	expectRefusal(t, c, CodeStorageFull, "put", "k", strings.Repeat("v", 30_000))
-	expectRefusal(t, c, CodeFunctionNotFound, "missing")
+	expectRefusal(t, c, client.CodeStorageFull, "putAndSwallow", "k", "v")
+	expectRefusal(t, c, client.CodeStorageFull, "put", "k", strings.Repeat("v", 30_000))
+	expectRefusal(t, c, client.CodeFunctionNotFound, "missing")
 	if _, err := c.Call(t.Context(), "echo", []byte("{}")); !errors.Is(err, engine.ErrArguments) {
 		t.Errorf("bad arguments: %v, want ErrArguments", err)
 	}
@@ -149,7 +150,7 @@ func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 		t.Errorf("%d programs are open while an old call runs, want 2", n)
 	}
 	w.resumeCall()
-	if err := <-done; !errors.Is(err, ErrCodeHashMismatch) {
+	if err := <-done; !errors.Is(err, client.ErrCodeHashMismatch) {
 		t.Fatalf("the old call: %v, want ErrCodeHashMismatch", err)
 	}
 	if got := mustCall(t, w.client("p", "v2"), "get", "late"); got != "null" {
@@ -170,14 +171,14 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	c := w.client("p", "v1")
 	mustCall(t, c, "put", "k", "1")
 	files.FailAt(2, false) // the fsync of the commit: its outcome is unknown
-	expectRefusal(t, c, CodeStorage, "put", "k", "2")
+	expectRefusal(t, c, client.CodeStorage, "put", "k", "2")
 	files.FailAt(0, false) // removes the fault
 	if got := mustCall(t, c, "get", "k"); got != `"1"` && got != `"2"` {
 		t.Fatalf(`after reopening: %s, want "1" or "2"`, got)
 	}
 	mustCall(t, c, "put", "k", "3")
 	files.FailAt(2, false)
-	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrStorage) {
+	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, client.ErrStorage) {
 		t.Fatalf("a deployment on a failing store: %v, want ErrStorage", err)
 	}
 	files.FailAt(0, false)
@@ -186,7 +187,7 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	if err == nil && string(v.Value) != `"3"` {
 		t.Fatalf(`value after reopening = %s, want "3"`, v.Value)
 	}
-	if err != nil && !errors.Is(err, ErrCodeHashMismatch) {
+	if err != nil && !errors.Is(err, client.ErrCodeHashMismatch) {
 		t.Fatalf("call after reopening: %v, want success or ErrCodeHashMismatch", err)
 	}
 }
@@ -195,12 +196,12 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 func TestRegistersRevealAnOldStore(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	registers := map[ProjectID]*advisingRegister{}
+	registers := map[client.ProjectID]*advisingRegister{}
 	var mu sync.Mutex
 	var log bytes.Buffer
 	w := newTestHost(t, func(c *Config) {
 		c.Files, c.NoFreshnessUnsafe, c.Logger = files, false, slog.New(slog.NewTextHandler(&log, nil))
-		c.Registers = func(id ProjectID) persist.Register {
+		c.Registers = func(id client.ProjectID) persist.Register {
 			mu.Lock()
 			defer mu.Unlock()
 			if registers[id] == nil {
@@ -215,7 +216,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	w.cfg.Files = old
 	w.restart()
 	const advice = "ask for state "
-	if got := expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "echo"); !strings.Contains(got.Message, advice) {
+	if got := expectRefusal(t, w.client("p", "v1"), client.CodeStorageRolledBack, "echo"); !strings.Contains(got.Message, advice) {
 		t.Errorf("the caller is not told who can accept the state: %v", got)
 	}
 	// An empty disk and the old deployment again do not start over either.
@@ -224,7 +225,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	if !strings.Contains(log.String(), advice) {
 		t.Errorf("the log does not say who can accept the state: %s", log.String())
 	}
-	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1); !errors.Is(err, ErrStorage) {
+	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1); !errors.Is(err, client.ErrStorage) {
 		t.Fatalf("a new store beside a used register: %v, want ErrStorage", err)
 	}
 	w.cfg.Files = files
@@ -237,7 +238,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	for _, f := range []*persisttest.Files{files, old} {
 		w.cfg.Files = f
 		w.restart()
-		expectRefusal(t, w.client("p", "v2"), CodeStorageRolledBack, "echo")
+		expectRefusal(t, w.client("p", "v2"), client.CodeStorageRolledBack, "echo")
 	}
 	// Callers refuse a store that never had a register, unless they accept that explicitly.
 	w.cfg.Files = persisttest.NewFiles()
@@ -246,7 +247,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	mustCall(t, w.client("p", "v2"), "echo")
 	strict = w.client("p", "v2")
 	strict.Target.Registered = true
-	expectRefusal(t, strict, CodePromise, "echo")
+	expectRefusal(t, strict, client.CodePromise, "echo")
 }
 
 // Daemons once stored projects without registers. Those projects open, and are protected from then on.
@@ -275,7 +276,7 @@ func TestProjectsStoredWithoutRegistersOpen(t *testing.T) {
 			if table == nil {
 				w.cfg.Files = unprotected
 				w.restart()
-				expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "a")
+				expectRefusal(t, w.client("p", "v1"), client.CodeStorageRolledBack, "get", "a")
 			}
 		})
 	}
@@ -285,13 +286,13 @@ func TestProjectsStoredWithoutRegistersOpen(t *testing.T) {
 func TestCallersDemandARegister(t *testing.T) {
 	t.Parallel()
 	o := newProjectOwner(t)
-	o.deployNext("v1", Settings{})
+	o.deployNext("v1", client.Settings{})
 	for _, says := range []string{"", strconv.Itoa(wire.OldestRuntime), strconv.Itoa(wire.Speaks)} {
 		c := o.client("p", "v1")
 		c.Target.NoFreshnessUnsafe = false
 		c.HTTP.Transport = revisionOverride{o, says}
-		expectRefusal(t, c, CodePromise, "put", "a", "1")
-		if _, err := c.Start(t.Context(), "put", args("a", "1")); !errors.Is(err, ErrPromise) {
+		expectRefusal(t, c, client.CodePromise, "put", "a", "1")
+		if _, err := c.Start(t.Context(), "put", args("a", "1")); !errors.Is(err, client.ErrPromise) {
 			t.Errorf("revision %q: Start = %v, want ErrPromise", says, err)
 		}
 	}
@@ -300,10 +301,10 @@ func TestCallersDemandARegister(t *testing.T) {
 	}
 
 	// A project without data needs no register, but only a caller who requires that can know it.
-	c := o.deployNext("v2", Settings{Data: DataNone})
+	c := o.deployNext("v2", client.Settings{Data: client.DataNone})
 	c.Target.NoFreshnessUnsafe = false
-	expectRefusal(t, c, CodePromise, "echo")
-	c.Target.Promise = DataNone
+	expectRefusal(t, c, client.CodePromise, "echo")
+	c.Target.Promise = client.DataNone
 	mustCall(t, c, "echo")
 }
 
@@ -319,7 +320,7 @@ func TestRegisteredCallDetectsAnOutdatedProcess(t *testing.T) {
 	c := p.newCaller()
 	mustCall(t, c, "echo")
 	c.Target.Registered = true
-	expectRefusal(t, c, CodeStorageRolledBack, "echo")
+	expectRefusal(t, c, client.CodeStorageRolledBack, "echo")
 }
 
 // advisingRegister is a rollback register that gives advice on how to accept an old state.
@@ -352,7 +353,7 @@ func TestUnknownProjectsCostNoKey(t *testing.T) {
 	w := newTestHost(t)
 	asked := w.cfg.Keys.(testKeys).asked
 	before := asked.Load()
-	expectRefusal(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("unknown", "v1"), client.CodeProjectNotFound, "echo")
 	if asked.Load() != before {
 		t.Error("the key service was asked for a project that is not there")
 	}
@@ -367,13 +368,13 @@ func TestAFailedCreationIsNoProject(t *testing.T) {
 	files := persisttest.NewFiles()
 	w := newTestHost(t, func(c *Config) { c.Files = files })
 	files.FailAt(1, true)
-	if err := w.tryDeploy(w.owner, "p", "v1", 1); !errors.Is(err, ErrStorage) {
+	if err := w.tryDeploy(w.owner, "p", "v1", 1); !errors.Is(err, client.ErrStorage) {
 		t.Fatalf("a deployment on a broken disk: %v, want ErrStorage", err)
 	}
 	files.FailAt(0, false)
 	asked := w.cfg.Keys.(testKeys).asked
 	before := asked.Load()
-	expectRefusal(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("p", "v1"), client.CodeProjectNotFound, "echo")
 	if asked.Load() != before {
 		t.Error("the key service was asked for a project that is not there")
 	}
@@ -420,7 +421,7 @@ func TestLogLeaksNoCallContents(t *testing.T) {
 	mustCall(t, c, "echo", "no line above debug")
 	level.Set(slog.LevelDebug)
 	mustCall(t, c, "echo", "secret argument")
-	expectRefusal(t, c, CodeScript, "putThenThrow", "secret key", "secret value")
+	expectRefusal(t, c, client.CodeScript, "putThenThrow", "secret key", "secret value")
 	w.server.Close()
 	text := log.String()
 	if !strings.Contains(text, w.target.Project.String()) || strings.Count(text, "msg=call") != 2 {
@@ -481,7 +482,7 @@ func TestConfigDenies(t *testing.T) {
 	} {
 		cfg := good
 		change(&cfg)
-		if h, err := New(t.Context(), cfg); !errors.Is(err, ErrConfig) || h != nil {
+		if h, err := New(t.Context(), cfg); !errors.Is(err, client.ErrConfig) || h != nil {
 			t.Errorf("%s: %v, want ErrConfig", name, err)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/internal/heappace"
@@ -121,7 +122,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil { // resets the peak
 		t.Fatal(err)
 	}
-	before, budget, largest := residentMiB(t, "VmRSS"), engine.NewBudget(hostBudget), Limits{Snapshot: 24 << 20}
+	before, budget, largest := residentMiB(t, "VmRSS"), engine.NewBudget(hostBudget), client.Limits{Snapshot: 24 << 20}
 	e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
 	defer e.Close(context.Background())
 	w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget, c.Largest = NewRunner(e), budget, largest })
@@ -133,7 +134,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	note := func(what string, err error) {
 		mu.Lock()
 		defer mu.Unlock()
-		if refusal, ok := errors.AsType[*CallError](err); ok && attack.Err() == nil {
+		if refusal, ok := errors.AsType[*client.CallError](err); ok && attack.Err() == nil {
 			outcomes[what+" "+string(refusal.Code)]++
 		} else if err == nil {
 			outcomes[what]++
@@ -171,7 +172,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	if peak<<20 > most {
 		t.Errorf("resident memory grew by %d MiB, want at most %d MiB", peak, most>>20)
 	}
-	if outcomes["deployment"]+outcomes["deployment "+string(CodeDeadline)] == 0 {
+	if outcomes["deployment"]+outcomes["deployment "+string(client.CodeDeadline)] == 0 {
 		t.Error("no module has run")
 	}
 }
@@ -187,9 +188,9 @@ func longestDeployment(t *testing.T, w *testHost, project string, end time.Time,
 			if err == nil {
 				break
 			}
-			refusal, _ := errors.AsType[*CallError](err)
-			reason := cmp.Or(refusal, &CallError{}).Code
-			retryable := reason == CodeBusy || reason == CodeDeadline
+			refusal, _ := errors.AsType[*client.CallError](err)
+			reason := cmp.Or(refusal, &client.CallError{}).Code
+			retryable := reason == client.CodeBusy || reason == client.CodeDeadline
 			if !retryable || longest > 10*time.Minute {
 				t.Errorf("deploying the honest %s failed after %v: %v", project, time.Since(began), err)
 				return longest

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -340,7 +341,7 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 	p, isProblem := err.(*wire.Problem)
 	switch {
 	case isProblem: // send it as it is
-	case is(ErrTooLarge), is(mail.ErrTooLarge):
+	case is(client.ErrTooLarge), is(mail.ErrTooLarge):
 		p = &wire.Problem{Status: http.StatusRequestEntityTooLarge, Code: wire.CodeTooLarge, Detail: err.Error()}
 	case is(wire.ErrCannotOpen):
 		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeCannotOpen, Detail: err.Error()}
@@ -359,7 +360,7 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 		p = &wire.Problem{Status: http.StatusRequestTimeout, Code: wire.CodeTimeout, Detail: err.Error()}
 	case is(project.ErrClosed):
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "the runtime is shutting down; try another host"}
-	case is(ErrFormat):
+	case is(client.ErrFormat):
 		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: err.Error()}
 	default:
 		p = &wire.Problem{Status: http.StatusInternalServerError, Code: wire.CodeInternal, Detail: "the runtime failed; it is unknown whether the call ran"}

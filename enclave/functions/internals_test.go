@@ -3,6 +3,7 @@ package functions
 import (
 	"context"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -11,15 +12,15 @@ import (
 
 // These helpers let tests play the untrusted host, which knows the names of files and registers.
 
-var hostsID = ProjectID(catalog.HostsID)
+var hostsID = client.ProjectID(catalog.HostsID)
 
-func storeName(id ProjectID) string  { return catalog.StoreName(wire.ProjectID(id)) }
-func imageName(id ProjectID) string  { return catalog.ImageFile(wire.ProjectID(id)) }
-func entryName(id ProjectID) string  { return catalog.EntryFile(wire.ProjectID(id)) }
-func branchName(id ProjectID) string { return catalog.BranchFile(wire.ProjectID(id)) }
+func storeName(id client.ProjectID) string  { return catalog.StoreName(wire.ProjectID(id)) }
+func imageName(id client.ProjectID) string  { return catalog.ImageFile(wire.ProjectID(id)) }
+func entryName(id client.ProjectID) string  { return catalog.EntryFile(wire.ProjectID(id)) }
+func branchName(id client.ProjectID) string { return catalog.BranchFile(wire.ProjectID(id)) }
 
 // currentSession returns this Host's own current session, never that of a peer.
-func (h *Host) currentSession() Session { return Session(h.local.Sessions.Current()) }
+func (h *Host) currentSession() client.Session { return client.Session(h.local.Sessions.Current()) }
 
 // reacher is implemented by the engine.Host of a call. Reach prepares the transaction for a fetch, so fake functions call it to
 // simulate one.

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -113,7 +114,7 @@ type ledgerSite struct {
 
 	mu        sync.Mutex
 	machines  []*machine
-	registers map[ProjectID]*persisttest.Register
+	registers map[client.ProjectID]*persisttest.Register
 }
 
 // machine is one host. It also acts as that host's Table and peer transport, so that it can inject faults into both.
@@ -128,7 +129,7 @@ func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Durat
 	t.Helper()
 	s := &ledgerSite{
 		t: t, runner: &ledgerRunner{fetches: map[string][]string{}}, owner: newOwnerKey(t), keys: newKeys(t, 'r'), table: table, trip: trip,
-		registers: map[ProjectID]*persisttest.Register{},
+		registers: map[client.ProjectID]*persisttest.Register{},
 	}
 	for range hosts {
 		if err := s.addMachine(); err != nil {
@@ -146,7 +147,7 @@ func (s *ledgerSite) addMachine() (err error) {
 		Keys: s.keys, Runtime: testRuntime, Runner: s.runner, Files: persisttest.NewFiles(), OpenToAnyOwner: true,
 		Table: m, Peers: m, Address: fmt.Sprintf("http://host-%d", len(s.listMachines())),
 		Clock: func() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) },
-		Registers: func(id ProjectID) persist.Register {
+		Registers: func(id client.ProjectID) persist.Register {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.registers[id] = cmp.Or(s.registers[id], new(persisttest.Register))
@@ -173,10 +174,10 @@ func (s *ledgerSite) listMachines() []*machine {
 }
 
 // newClient returns a client of the named project. It never retries a call.
-func (s *ledgerSite) newClient(name string, send transportFunc) *Client {
-	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
-	target := Target{RuntimeKey: s.listMachines()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
-	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target}
+func (s *ledgerSite) newClient(name string, send transportFunc) *client.Client {
+	id, _ := client.ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
+	target := client.Target{RuntimeKey: s.listMachines()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: client.HashCode([]byte("ledger"))}
+	return &client.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target}
 }
 
 // newBalancer sends each request to the next machine that is not dead.
@@ -191,7 +192,7 @@ func (s *ledgerSite) newBalancer() transportFunc {
 	}
 }
 
-func (s *ledgerSite) deployLedger(name string, settings Settings) *Client {
+func (s *ledgerSite) deployLedger(name string, settings client.Settings) *client.Client {
 	s.t.Helper()
 	c := s.newClient(name, s.newBalancer())
 	if _, err := c.DeployWith(s.t.Context(), s.owner, name, []byte("ledger"), 1, settings); err != nil {
@@ -201,7 +202,7 @@ func (s *ledgerSite) deployLedger(name string, settings Settings) *Client {
 }
 
 // findServingMachines returns the machines that have a project open.
-func (s *ledgerSite) findServingMachines(c *Client) (list []*machine) {
+func (s *ledgerSite) findServingMachines(c *client.Client) (list []*machine) {
 	for _, m := range s.listMachines() {
 		if m.fault.Load() != dead && slices.Contains(m.host.pool.Open(), wire.ProjectID(c.Target.Project)) {
 			list = append(list, m)

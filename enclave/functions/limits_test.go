@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -18,39 +19,39 @@ func TestExactLimits(t *testing.T) {
 	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v"), 1)
+	d, err := client.SignDeployment(w.owner, "p", testRuntime, []byte("v"), 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, MaxCode), Reader: wire.Speaks}, wire.OldestRuntime)
+	raw, err := wire.EncodeRequest(wire.DeployMessage{Deployment: d, Code: make([]byte, client.MaxCode), Reader: wire.Speaks}, wire.OldestRuntime)
 	if err != nil {
 		t.Fatal(err)
 	}
-	maxCode := wire.MaxMessage - (len(raw) - MaxCode) // the bytes that a message has left for code
+	maxCode := wire.MaxMessage - (len(raw) - client.MaxCode) // the bytes that a message has left for code
 	for _, over := range []int{0, 1} {
 		ok := over == 0
 		text := func(n int) string { return strings.Repeat("x", n+over) }
-		_, err := c.Call(t.Context(), "echo", args(text(MaxArgs-4))) // JSON adds two brackets and two quotes
+		_, err := c.Call(t.Context(), "echo", args(text(client.MaxArgs-4))) // JSON adds two brackets and two quotes
 		if (err == nil) != ok {
 			t.Errorf("arguments %d over the limit: %v, want success only at 0", over, err)
 		}
-		if err := wire.CheckFunction(text(MaxName)); (err == nil) != ok {
+		if err := wire.CheckFunction(text(client.MaxName)); (err == nil) != ok {
 			t.Errorf("a function's name %d over the limit: %v, want success only at 0", over, err)
 		}
-		if _, err := ProjectIDOf(make(ed25519.PublicKey, 32), text(MaxName)); (err == nil) != ok {
+		if _, err := client.ProjectIDOf(make(ed25519.PublicKey, 32), text(client.MaxName)); (err == nil) != ok {
 			t.Errorf("a project's name %d over the limit: %v, want success only at 0", over, err)
 		}
-		if _, err := SignDeployment(w.owner, "p", text(MaxRuntime), []byte("v"), 1); (err == nil) != ok {
+		if _, err := client.SignDeployment(w.owner, "p", text(client.MaxRuntime), []byte("v"), 1); (err == nil) != ok {
 			t.Errorf("a runtime %d over the limit: %v, want success only at 0", over, err)
 		}
-		if _, err := SignDeployment(w.owner, "p", testRuntime, []byte(text(MaxCode)), 1); (err == nil) != ok {
+		if _, err := client.SignDeployment(w.owner, "p", testRuntime, []byte(text(client.MaxCode)), 1); (err == nil) != ok {
 			t.Errorf("code %d over the limit: %v, want success only at 0", over, err)
 		}
-		if _, _, err := SealDeployment(w.target.RuntimeKey, d, make([]byte, maxCode+over)); (err == nil) != ok {
+		if _, _, err := client.SealDeployment(w.target.RuntimeKey, d, make([]byte, maxCode+over)); (err == nil) != ok {
 			t.Errorf("a sealed deployment %d over the limit: %v, want success only at 0", over, err)
 		}
 		cfg := w.cfg
-		cfg.Runtime = text(MaxRuntime)
+		cfg.Runtime = text(client.MaxRuntime)
 		if h, err := New(t.Context(), cfg); (err == nil) != ok {
 			t.Errorf("a host's runtime %d over the limit: %v, want success only at 0", over, err)
 		} else if h != nil {
@@ -90,11 +91,11 @@ func TestMalformedCalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.currentSession(), Args: args(strings.Repeat("x", MaxArgs))})
+	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.currentSession(), Args: args(strings.Repeat("x", client.MaxArgs))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, code := w.projectID("p"), HashCode([]byte("v1"))
+	id, code := w.projectID("p"), client.HashCode([]byte("v1"))
 	for name, body := range map[string][]byte{"nothing": nil, "text": []byte("call echo"), "arguments over the limit": large} {
 		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, wire.ProjectID(id), "echo", wire.CodeHash(code)), nil, body)
 		if err != nil {

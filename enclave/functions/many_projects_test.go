@@ -17,6 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
@@ -37,7 +38,7 @@ func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 		err := s.firstHost().shared.Load().Store.Update(t.Context(), func(tx *persist.Tx) error {
 			news, err := catalog.ReadNews(tx, nil)
 			for i := from; i < min(projects, from+1000); i++ {
-				var id ProjectID
+				var id fnclient.ProjectID
 				binary.BigEndian.PutUint64(id[:], uint64(i)*0x9e3779b97f4a7c15) // the multiplier spreads the ids evenly
 				e := &catalog.Entry{Owner: owner, Project: fmt.Sprint("idle-", i), Sequence: 1, Works: i%2 == 0, Bytes: 1 << 14}
 				if e.Works {
@@ -120,7 +121,7 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 					}
 				})
 				c := s.client("p", "v1")
-				if _, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}}); err != nil {
+				if _, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, fnclient.Settings{Schedules: []fnclient.Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}}); err != nil {
 					t.Fatal(err)
 				}
 				synctest.Wait()
@@ -166,7 +167,7 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 				}
 				deploys := func(code string, sequence uint64, every time.Duration) {
 					t.Helper()
-					_, err := by.client("p", code).DeployWith(t.Context(), s.owner, "p", []byte(code), sequence, Settings{Schedules: []Schedule{{Every: every, Function: "add", Args: args("count")}}})
+					_, err := by.client("p", code).DeployWith(t.Context(), s.owner, "p", []byte(code), sequence, fnclient.Settings{Schedules: []fnclient.Schedule{{Every: every, Function: "add", Args: args("count")}}})
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -194,12 +195,12 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 func TestHostsShareTheTableQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 256 << 10 })
-		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
+		c, other := s.deployNext("p", "v1", fnclient.Settings{}), s.deployNext("q", "v1", fnclient.Settings{})
 		value := strings.Repeat("v", 10_000)
 		n := 0
 		for ; n < 100; n++ {
 			_, err := c.Call(t.Context(), "put", args(fmt.Sprint(n), value))
-			if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeStorageFull {
+			if refusal, ok := errors.AsType[*fnclient.CallError](err); ok && refusal.Code == fnclient.CodeStorageFull {
 				break
 			}
 			if err != nil {
@@ -210,7 +211,7 @@ func TestHostsShareTheTableQuota(t *testing.T) {
 			t.Errorf("%d values of 10 kB fit into 256 KiB, want 10 to 25", n)
 		}
 		for range 2 {
-			expectRefusal(t, c, CodeStorageFull, "put", "more", value)
+			expectRefusal(t, c, fnclient.CodeStorageFull, "put", "more", value)
 			if got := mustCall(t, c, "get", "0"); len(got) < len(value) {
 				t.Errorf("read from a full table: %d bytes, want the whole value", len(got))
 			}
@@ -250,15 +251,15 @@ func TestTableQuotaFreedOnAnotherHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
 		s.partitionHosts()
-		s.deployNext("p", "v1", Settings{})
-		s.deployNext("q", "v1", Settings{})
+		s.deployNext("p", "v1", fnclient.Settings{})
+		s.deployNext("q", "v1", fnclient.Settings{})
 		value := strings.Repeat("v", 100_000)
 		first, second := s.clientAt(0, "p", "v1"), s.clientAt(1, "p", "v1")
 		mustCall(t, second, "put", "a", value)
 		mustCall(t, first, "delete", "a")
 		mustCall(t, first, "put", "b", "small")
 		mustCall(t, s.clientAt(0, "q", "v1"), "put", "a", value)
-		expectRefusal(t, second, CodeStorageFull, "put", "a", value)
+		expectRefusal(t, second, fnclient.CodeStorageFull, "put", "a", value)
 	})
 }
 

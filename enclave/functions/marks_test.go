@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
@@ -147,7 +148,7 @@ func TestMarksDoNotRevealWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, refused := opener.OpenReply(must(p.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed))); !errors.Is(refused, ErrOlderState) {
+		if _, refused := opener.OpenReply(must(p.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed))); !errors.Is(refused, client.ErrOlderState) {
 			t.Errorf("a mark that is %s: %v, want ErrOlderState", name, refused)
 		}
 	}

@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // Metrics count calls by outcome, but do not reveal whether a function threw. Memory and durations are rounded.
@@ -19,10 +21,10 @@ func TestMetricsHideDetailsOfCalls(t *testing.T) {
 	c := w.client("p", "v1")
 	mustCall(t, c, "echo")
 	mustCall(t, c, "put", "k", "v")
-	expectRefusal(t, c, CodeScript, "putThenThrow", "k", "v")
-	expectRefusal(t, c, CodeFunctionNotFound, "missing")
-	expectRefusal(t, w.client("p", "v2"), CodeHashMismatch, "echo")
-	expectRefusal(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, c, client.CodeScript, "putThenThrow", "k", "v")
+	expectRefusal(t, c, client.CodeFunctionNotFound, "missing")
+	expectRefusal(t, w.client("p", "v2"), client.CodeHashMismatch, "echo")
+	expectRefusal(t, w.client("unknown", "v1"), client.CodeProjectNotFound, "echo")
 	for owner, sequence := range map[string]uint64{"p": 1, "q": 1} {
 		if err := w.tryDeploy(w.owner, owner, "v1", sequence); err == nil {
 			t.Errorf("deployment %s succeeded, want a refusal", owner)

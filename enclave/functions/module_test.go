@@ -21,6 +21,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -29,7 +30,7 @@ import (
 
 // counterModule has 5 MiB, and 2.5 MiB in gzip. Its function count adds 1 to a digit in kv, and fail does so and then traps. Its function
 // release gives all data to the heir.
-func counterModule(heir CodeHash) string {
+func counterModule(heir client.CodeHash) string {
 	const i64 = wasmtest.I64
 	const key = "\x42\x00\x42\x01\x10\x00"               // block_from(0, 1)
 	const count = key + "\x10\x02\x42\x01\x10\x01\x1a" + // block_to(kv_get(key), 1)
@@ -58,7 +59,7 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s, registers := newCountedSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = must(runnerWith(time.Minute)), nil, "" })
-	w, code := s.testHost, counterModule(CodeHash{})
+	w, code := s.testHost, counterModule(client.CodeHash{})
 	w.deploy("p", code, 1)
 	count := func(want string) {
 		t.Helper()
@@ -102,7 +103,7 @@ func TestModulesAreSignedWithASetting(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t)
 	for code, want := range map[string]string{"\x00asm": `{"webassembly":true}`, "export {}": ""} {
-		if d := must(SignDeployment(w.owner, "p", testRuntime, []byte(code), 1)); string(d.Settings) != want {
+		if d := must(client.SignDeployment(w.owner, "p", testRuntime, []byte(code), 1)); string(d.Settings) != want {
 			t.Errorf("settings for the code %q = %q, want %q", code, d.Settings, want)
 		}
 	}
@@ -135,7 +136,7 @@ func TestCodeHashIsThatOfTheModule(t *testing.T) {
 		"a second part":  {module, append(bytes.Clone(best), gzipCode([]byte{0}, 1)...)},
 		"beyond the end": {long[:16<<20], gzipCode(long, 1)},
 	} {
-		if HashCode(pair[0]) == HashCode(pair[1]) {
+		if client.HashCode(pair[0]) == client.HashCode(pair[1]) {
 			t.Errorf("%s has the hash of other code", name)
 		}
 	}
@@ -149,13 +150,13 @@ func TestLargeModuleIsRelayed(t *testing.T) {
 	s := newSite(t, 2, func(c *Config) {
 		network := c.Peers
 		c.Runner, c.Peers = must(runnerWith(time.Minute)), transport(func(r *http.Request) (*http.Response, error) {
-			if r.ContentLength > MaxCode {
+			if r.ContentLength > client.MaxCode {
 				largest.Store(r.ContentLength)
 			}
 			return network.RoundTrip(r)
 		})
 	})
-	code := counterModule(CodeHash{})
+	code := counterModule(client.CodeHash{})
 	for i, h := range []*testHost{s.hosts[0], s.hosts[1], s.hosts[0]} {
 		h.deploy("p", code, uint64(i+1))
 		if got, want := mustCall(t, s.hosts[1].client("p", code), "count"), strconv.Itoa(i+1); got != want {
@@ -291,7 +292,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	}
 	code := string(gzipCode(module, gzip.BestCompression))
 	for _, mode := range []engine.Mode{engine.Compiler, engine.Interpreter} {
-		budget, largest := engine.NewBudget(512<<20), Limits{Snapshot: 24 << 20, Time: 5 * time.Minute}
+		budget, largest := engine.NewBudget(512<<20), client.Limits{Snapshot: 24 << 20, Time: 5 * time.Minute}
 		e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
 		w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
 		var most int64 // it compiles ahead, because a busy machine can take longer than a deployment waits

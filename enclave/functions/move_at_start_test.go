@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -26,8 +27,8 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 		files := persisttest.NewFiles()
 		s.cfg.Files, s.cfg.Table, s.cfg.Address = files, nil, ""
 		s.startHost()
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
-		redeployed := s.deployNext("q", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		redeployed := s.deployNext("q", "v1", client.Settings{})
 		mustCall(t, redeployed, "put", "k", "v")
 		mustCall(t, c, "add", "count")
 		key := mustCall(t, c, "key")
@@ -72,7 +73,7 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 		cfg.Files, cfg.Table, cfg.Address = before, nil, ""
 		old := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
 		old.startHost()
-		expectRefusal(t, old.client("p", "v1"), CodeStorage, "get", "count")
+		expectRefusal(t, old.client("p", "v1"), client.CodeStorage, "get", "count")
 	})
 }
 
@@ -92,9 +93,9 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 			w := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
 			w.startHost()
 			c := w.client("p", "v1")
-			_, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, Settings{})
-			if errors.Is(err, ErrElsewhere) && i == 1 {
-				_, err = c.DeployAnew(t.Context(), s.owner, "p", []byte("v1"), 2, Settings{})
+			_, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, client.Settings{})
+			if errors.Is(err, client.ErrElsewhere) && i == 1 {
+				_, err = c.DeployAnew(t.Context(), s.owner, "p", []byte("v1"), 2, client.Settings{})
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -156,7 +157,7 @@ func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 		var away atomic.Bool
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
-		cfg.Registers = func(named ProjectID) persist.Register {
+		cfg.Registers = func(named client.ProjectID) persist.Register {
 			if named != id {
 				return s.cfg.Registers(named)
 			}

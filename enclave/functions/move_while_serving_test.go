@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
@@ -55,8 +56,8 @@ func (w *testHost) moveAll() {
 func TestHostMovesWhileItServes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
-		s.deployNext("idle", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		s.deployNext("idle", "v1", client.Settings{})
 		late := s.client("p", "v1") // created before the migration
 		m := wire.CallMessage{Session: wire.Session(s.firstHost().currentSession()), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliverCall(c.Target, "add", m); err != nil {
@@ -69,7 +70,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 			if got := mustCall(t, late, "get", "count"); got != count {
 				t.Errorf("served %s: counter = %s, want %s", when, got, count)
 			}
-			if err := s.deliverCall(c.Target, "add", m); !errors.Is(err, ErrDuplicate) {
+			if err := s.deliverCall(c.Target, "add", m); !errors.Is(err, client.ErrDuplicate) {
 				t.Errorf("%s, replay of an earlier call: %v, want ErrDuplicate", when, err)
 			}
 			if list, err := c.Projects(t.Context(), s.owner); err != nil || len(list.Projects) != 3 || list.Projects[0].Deployed == nil {
@@ -77,7 +78,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 			}
 		}
 		s.moveTo(table, "http://host-0")
-		s.deployNext("new", "v1", Settings{})
+		s.deployNext("new", "v1", client.Settings{})
 		if n := len(s.firstHost().InFiles()); n != 2 {
 			t.Errorf("%d projects are in files, want 2", n)
 		}
@@ -100,7 +101,7 @@ func TestHostMovesWhileItServes(t *testing.T) {
 func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 8 })
-		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
+		c, other := s.deployNext("p", "v1", client.Settings{}), s.deployNext("q", "v1", client.Settings{})
 		var all sync.WaitGroup
 		all.Go(func() { mustCall(t, c, "addSlowly", "count") })
 		s.awaitPausedCall()
@@ -137,7 +138,7 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 func TestLongCallDelaysOnlyTheMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Largest.Time = time.Minute })
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		var all sync.WaitGroup
 		all.Go(func() { mustCall(t, c, "sleep") })
 		s.awaitPausedCall()
@@ -189,7 +190,7 @@ const manyCommits = 1 << 40
 func TestMoveThatFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, empty := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		table := newCommitLimitedTable(empty, manyCommits)
 		if _, err := s.firstHost().MoveTo(t.Context(), table, "http://host-0", func() error { return errUnavailable }); !errors.Is(err, errUnavailable) {
 			t.Fatalf("cancelled MoveTo: %v, want the callback's error", err)
@@ -211,7 +212,7 @@ func TestMoveThatFails(t *testing.T) {
 		if count, ticks := mustCall(t, c, "get", "count"), mustCall(t, c, "get", "ticks"); count != `"xx"` || ticks != `"x"` {
 			t.Errorf(`calls have added %s, and the schedule %s, want "xx" and "x"`, count, ticks)
 		}
-		if _, err := s.firstHost().MoveTo(t.Context(), table, "http://host-0", approveMove); !errors.Is(err, ErrConfig) {
+		if _, err := s.firstHost().MoveTo(t.Context(), table, "http://host-0", approveMove); !errors.Is(err, client.ErrConfig) {
 			t.Errorf("a second move: %v, want ErrConfig", err)
 		}
 		if _, err := newLocalTestHost(t).host.MoveTo(t.Context(), table, "http://host-1", approveMove); !errors.Is(err, catalog.ErrNoRegisters) {
@@ -226,7 +227,7 @@ func TestMoveEndsAtAnyStep(t *testing.T) {
 	for commits, whole := int64(0), false; !whole && !t.Failed(); commits++ {
 		synctest.Test(t, func(t *testing.T) {
 			s, empty := newSiteWithFiles(t)
-			c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+			c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 			mustCall(t, c, "add", "count")
 			table := newCommitLimitedTable(empty, manyCommits)
 			s.moveTo(table, "http://host-0")
@@ -292,7 +293,7 @@ func TestScheduleResumesAfterAnOutageInTheMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := new(unreliableTable)
 		s, table := newSiteWithFiles(t, cutOffBy(network))
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		s.moveTo(&commitHookTable{table, sync.OnceFunc(func() { network.down.Store(true) })}, "http://host-0")
 		synctest.Wait()
 		if err := s.firstHost().MoveProject(t.Context(), s.projectID("p")); !errors.Is(err, errUnavailable) {
@@ -317,7 +318,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	limited.Limits.Time = time.Second
 	for name, newer := range map[string]struct {
 		code     string
-		settings Settings
+		settings client.Settings
 		apart    bool // the host must set its file aside, and refuse the call
 	}{"other code": {"v2", storesNothing, true}, "other settings": {"v1", limited, true}, "the same": {"v1", storesNothing, false}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -346,7 +347,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t)
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		on := make(chan struct{})
 		s.moveTo(&commitHookTable{table, func() { <-on }}, "http://host-0")
 		var all sync.WaitGroup
@@ -354,7 +355,7 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		if _, err := c.Call(ctx, "add", args("count")); !errors.Is(err, ErrBusy) || ctx.Err() != nil {
+		if _, err := c.Call(ctx, "add", args("count")); !errors.Is(err, client.ErrBusy) || ctx.Err() != nil {
 			t.Errorf("while the copy stalls: %v, %v, want ErrBusy before the deadline", err, ctx.Err())
 		}
 		close(on)
@@ -367,7 +368,7 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 func TestSchedulesRunDuringAStalledMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 })
-		ticks := Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}}
+		ticks := client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}}
 		s.deployNext("p", "v1", ticks)
 		other := s.deployNext("q", "v1", ticks)
 		on := make(chan struct{})
@@ -387,10 +388,10 @@ func TestSchedulesRunDuringAStalledMigration(t *testing.T) {
 func TestWaitingCallsOfOneProjectDoNotBlockAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 4 })
-		slow, quick := s.deployNext("slow", "v1", Settings{}), s.deployNext("quick", "v1", Settings{})
+		slow, quick := s.deployNext("slow", "v1", client.Settings{}), s.deployNext("quick", "v1", client.Settings{})
 		s.moveTo(&commitHookTable{table, func() { time.Sleep(time.Second) }}, "http://host-0")
 		var all sync.WaitGroup
-		move := func(c *Client) {
+		move := func(c *client.Client) {
 			all.Go(func() {
 				if err := s.firstHost().MoveProject(t.Context(), c.Target.Project); err != nil {
 					t.Error(err)
@@ -416,7 +417,7 @@ func TestWaitingCallsOfOneProjectDoNotBlockAnother(t *testing.T) {
 func TestStatusWhileTheHostMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t)
-		s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		whole := func(when string) {
 			t.Helper()
 			synctest.Wait()

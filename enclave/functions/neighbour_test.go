@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
@@ -58,7 +59,7 @@ var hostileCode = map[string]string{
 }
 
 // measureLatencies calls "visit" sequentially until the context ends, and returns the duration of each call.
-func measureLatencies(ctx context.Context, t *testing.T, c *Client) (all []time.Duration) {
+func measureLatencies(ctx context.Context, t *testing.T, c *client.Client) (all []time.Duration) {
 	for ctx.Err() == nil {
 		start := time.Now()
 		if res, err := c.Call(context.WithoutCancel(ctx), "visit", []byte(`["ada"]`)); err != nil || string(res.Value) != `["ada",null]` {
@@ -78,7 +79,7 @@ func percentile(all []time.Duration, p float64) time.Duration {
 
 // measureSlowdown measures the victim's latency with and without the load of crowd. It alternates between the two, so that both see the
 // same machine conditions, and returns a line that compares them.
-func measureSlowdown(t *testing.T, victim *Client, crowd ...func(context.Context)) string {
+func measureSlowdown(t *testing.T, victim *client.Client, crowd ...func(context.Context)) string {
 	var alone, among []time.Duration
 	const turns = 4
 	for range turns {
@@ -132,7 +133,7 @@ func TestHostileNeighbours(t *testing.T) {
 			start := time.Now()
 			_, err := attacker.Call(t.Context(), "f", args())
 			took, outcome := time.Since(start), "answered"
-			if refusal, ok := errors.AsType[*CallError](err); ok {
+			if refusal, ok := errors.AsType[*client.CallError](err); ok {
 				outcome = string(refusal.Code)
 			} else if err != nil {
 				t.Error(err)
@@ -167,7 +168,7 @@ func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
 		names = append(names, fmt.Sprint("greedy", i))
 	}
 	for _, name := range names {
-		s.deployNext(name, "v1", Settings{})
+		s.deployNext(name, "v1", client.Settings{})
 		for host := range 2 {
 			mustCall(t, s.clientAt(host, name, "v1"), "add", "n")
 		}

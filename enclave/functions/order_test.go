@@ -13,6 +13,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -22,7 +23,7 @@ import (
 )
 
 // ownerClient returns a client for the owner's orders.
-func (w *testHost) ownerClient() *Client { return w.client("p", "v1") }
+func (w *testHost) ownerClient() *client.Client { return w.client("p", "v1") }
 
 func (w *testHost) listProjects(owner ed25519.PrivateKey) string {
 	w.t.Helper()
@@ -47,7 +48,7 @@ func TestListAndDelete(t *testing.T) {
 	w.deploy("b", "v1", 1)
 	w.deploy("a", "v1", 1)
 	w.deploy("a", "v2", 2)
-	h1, h2 := HashCode([]byte("v1")).String()[:4], HashCode([]byte("v2")).String()[:4]
+	h1, h2 := client.HashCode([]byte("v1")).String()[:4], client.HashCode([]byte("v2")).String()[:4]
 	want := "a " + h2 + ", b " + h1
 	if got := w.listProjects(w.owner); got != want {
 		t.Errorf("projects = %s, want %s", got, want)
@@ -60,8 +61,8 @@ func TestListAndDelete(t *testing.T) {
 	if d, err := w.ownerClient().Delete(t.Context(), w.owner, "b"); err != nil || d.Kept {
 		t.Fatalf("deleting: %+v, %v, want success without Kept", d, err)
 	}
-	expectRefusal(t, w.client("b", "v1"), CodeProjectNotFound, "get", "k")
-	if _, err := w.ownerClient().Delete(t.Context(), w.owner, "b"); !errors.Is(err, ErrProjectNotFound) {
+	expectRefusal(t, w.client("b", "v1"), client.CodeProjectNotFound, "get", "k")
+	if _, err := w.ownerClient().Delete(t.Context(), w.owner, "b"); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("deleting twice: %v, want ErrProjectNotFound", err)
 	}
 	for _, name := range files.Names() {
@@ -128,10 +129,10 @@ func TestOnlyTheOwnerListsAndDeletesProjects(t *testing.T) {
 	if list, err := w.ownerClient().Projects(t.Context(), otherOwner); err != nil || len(list.Projects) != 0 {
 		t.Errorf("another owner lists %+v, %v, want no projects", list, err)
 	}
-	if _, err := w.ownerClient().Delete(t.Context(), otherOwner, "p"); !errors.Is(err, ErrProjectNotFound) {
+	if _, err := w.ownerClient().Delete(t.Context(), otherOwner, "p"); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("Delete by another owner: %v, want ErrProjectNotFound", err)
 	}
-	send := func(m wire.OrderMessage) Code {
+	send := func(m wire.OrderMessage) client.Code {
 		t.Helper()
 		body, err := wire.Codec.Marshal(m)
 		if err != nil {
@@ -146,7 +147,7 @@ func TestOnlyTheOwnerListsAndDeletesProjects(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return Code(reply.Code)
+		return client.Code(reply.Code)
 	}
 	signed := func(owner ed25519.PrivateKey, m wire.OrderMessage) wire.OrderMessage {
 		t.Helper()
@@ -158,30 +159,30 @@ func TestOnlyTheOwnerListsAndDeletesProjects(t *testing.T) {
 	}
 	forged := signed(otherOwner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	forged.Owner = w.owner.Public().(ed25519.PublicKey)
-	if got := send(forged); got != CodeBadSignature {
+	if got := send(forged); got != client.CodeBadSignature {
 		t.Errorf("signed by another: %q, want CodeBadSignature", got)
 	}
 	logs := signed(w.owner, wire.OrderMessage{Do: wire.OrderLogs, Project: "p"})
 	altered := logs
 	altered.Do = wire.OrderDelete
-	if got := send(altered); got != CodeBadSignature {
+	if got := send(altered); got != client.CodeBadSignature {
 		t.Errorf("turned into another order: %q, want CodeBadSignature", got)
 	}
 	if got := send(logs); got != "" {
 		t.Errorf("genuine order: %q, want success", got)
 	}
-	if got := send(logs); got != CodeDuplicate {
+	if got := send(logs); got != client.CodeDuplicate {
 		t.Errorf("replayed order: %q, want CodeDuplicate", got)
 	}
-	if got := send(signed(w.owner, wire.OrderMessage{Do: "rename", Project: "p"})); got != CodeBadOrder {
+	if got := send(signed(w.owner, wire.OrderMessage{Do: "rename", Project: "p"})); got != client.CodeBadOrder {
 		t.Errorf("an unknown order: %q, want CodeBadOrder", got)
 	}
-	if got := send(signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete})); got != CodeBadOrder {
+	if got := send(signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete})); got != client.CodeBadOrder {
 		t.Errorf("without a project: %q, want CodeBadOrder", got)
 	}
 	old := signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	w.restart()
-	if got := send(old); got != CodeStaleSession {
+	if got := send(old); got != client.CodeStaleSession {
 		t.Errorf("order from before a restart: %q, want CodeStaleSession", got)
 	}
 	mustCall(t, w.client("p", "v1"), "echo")
@@ -191,11 +192,11 @@ func TestOnlyTheOwnerListsAndDeletesProjects(t *testing.T) {
 func TestSealedProjectsStaySealed(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
-	deploy := func(code string, sequence uint64, s Settings) error {
+	deploy := func(code string, sequence uint64, s client.Settings) error {
 		_, err := w.client("p", code).DeployWith(t.Context(), w.owner, "p", []byte(code), sequence, s)
 		return err
 	}
-	if err := deploy("v1", 1, Settings{Data: DataSealed}); err != nil {
+	if err := deploy("v1", 1, client.Settings{Data: client.DataSealed}); err != nil {
 		t.Fatal(err)
 	}
 	c := w.client("p", "v1")
@@ -206,7 +207,7 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 		t.Fatalf("deleting: %+v, %v, want success with Kept", d, err)
 	}
 	for range 2 {
-		expectRefusal(t, c, CodeProjectNotFound, "list", "")
+		expectRefusal(t, c, client.CodeProjectNotFound, "list", "")
 		list, err := c.Projects(t.Context(), w.owner)
 		if err != nil || len(list.Projects) != 1 || !list.Projects[0].Deleted {
 			t.Errorf("the list: %+v, %v, want one project marked as deleted", list, err)
@@ -214,10 +215,10 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 		w.restart()
 		c = w.client("p", "v1")
 	}
-	if err := deploy("v2", 2, Settings{}); !errors.Is(err, ErrSealed) {
+	if err := deploy("v2", 2, client.Settings{}); !errors.Is(err, client.ErrSealed) {
 		t.Errorf("other code: %v, want ErrSealed", err)
 	}
-	if err := deploy("v1", 2, Settings{Data: DataSealed}); err != nil {
+	if err := deploy("v1", 2, client.Settings{Data: client.DataSealed}); err != nil {
 		t.Fatal(err)
 	}
 	if got := mustCall(t, c, "list", ""); got != "[]" {
@@ -231,7 +232,7 @@ func TestDeletionIsFinished(t *testing.T) {
 	for step := 1; ; step++ {
 		files := persisttest.NewFiles()
 		w := newTestHost(t, func(c *Config) { c.Files = files })
-		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{Data: DataSealed}); err != nil {
+		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, client.Settings{Data: client.DataSealed}); err != nil {
 			t.Fatal(err)
 		}
 		mustCall(t, w.client("p", "v1"), "put", "k", "v")
@@ -240,7 +241,7 @@ func TestDeletionIsFinished(t *testing.T) {
 		files.FailAt(0, false)
 		w.cfg.Files = files.Clone()
 		w.restart()
-		_, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, Settings{Data: DataSealed})
+		_, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, client.Settings{Data: client.DataSealed})
 		if err != nil {
 			t.Fatalf("deploy after a crash at step %d: %v", step, err)
 		}
@@ -261,7 +262,7 @@ func TestFilesThatCannotBeRemoved(t *testing.T) {
 	w := newTestHost(t, func(c *Config) { c.Files = struct{ persist.Files }{persisttest.NewFiles()} })
 	w.deploy("p", "v1", 1)
 	_, err := w.ownerClient().Delete(t.Context(), w.owner, "p")
-	if refusal, ok := errors.AsType[*CallError](err); !ok || !strings.Contains(refusal.Message, "cannot remove") {
+	if refusal, ok := errors.AsType[*client.CallError](err); !ok || !strings.Contains(refusal.Message, "cannot remove") {
 		t.Errorf(`deleting: %v, want a refusal with "cannot remove"`, err)
 	}
 	mustCall(t, w.client("p", "v1"), "echo")
@@ -304,7 +305,7 @@ func sealRawRequest(t *testing.T, w *testHost, info, body []byte) ([]byte, *mail
 func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
 		lone := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
@@ -321,13 +322,13 @@ func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 			first.Body, _ = r.GetBody()
 			return handlerTransport{lone.host.Handler()}.RoundTrip(r)
 		})}
-		if _, err := owner.DeleteCopy(t.Context(), s.owner, "p", found.Name); !errors.Is(err, ErrUnknown) {
+		if _, err := owner.DeleteCopy(t.Context(), s.owner, "p", found.Name); !errors.Is(err, client.ErrUnknown) {
 			t.Fatalf("deletion that another process refused: %v, want ErrUnknown and no retry", err)
 		}
 
 		// The owner deletes the project again and deploys a new one. Then the first order arrives.
 		must(owner.Delete(t.Context(), s.owner, "p"))
-		c := s.deployNext("p", "v2", Settings{})
+		c := s.deployNext("p", "v2", client.Settings{})
 		mustCall(t, c, "put", "k", "v")
 		if _, err := s.RoundTrip(first); err != nil {
 			t.Fatal(err)
@@ -384,7 +385,7 @@ func TestListNeverReturnsAPartialResult(t *testing.T) {
 	s := newSite(t, 1, func(c *Config) {
 		c.Table, c.Runner, c.Egress = table, runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	c := s.deployNext("p", denyList, Settings{Fetch: []string{server.URL}})
+	c := s.deployNext("p", denyList, client.Settings{Fetch: []string{server.URL}})
 	mustCall(t, c, "fill")
 	if got := mustCall(t, c, "send", server.URL, "mallory"); got != `"revoked"` {
 		t.Fatalf(`send to a revoked recipient = %s, want "revoked"`, got)
@@ -398,7 +399,7 @@ func TestListNeverReturnsAPartialResult(t *testing.T) {
 			if n := requests.Swap(0); n > 0 {
 				t.Errorf("without page %d, the function has sent the secret to somebody who is revoked. Its caller gets: %v", page, err)
 			}
-			if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeScript {
+			if refusal, ok := errors.AsType[*client.CallError](err); ok && refusal.Code == client.CodeScript {
 				t.Errorf("without page %d, the caller gets the function's exception instead of a storage error: %v", page, err)
 			}
 			if err := cold.host.Close(); err != nil {

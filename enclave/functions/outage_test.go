@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -53,14 +54,14 @@ func TestDatabaseOutageAndRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &unreliableTable{Table: new(persisttest.Table)}
 		s := newSite(t, 2, func(c *Config) { c.Table = table })
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		mustCall(t, c, "add", "count")
 		old := table.Table.(*persisttest.Table).Clone()
 		mustCall(t, c, "add", "count")
 		table.down.Store(true)
 		for range 4 {
 			// A host that has cached all that the call reads notices the outage only at the commit.
-			if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrBusy) && !errors.Is(err, ErrUnknown) {
+			if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, client.ErrBusy) && !errors.Is(err, client.ErrUnknown) {
 				t.Errorf("without the database: %v, want ErrBusy or ErrUnknown", err)
 			}
 		}
@@ -84,7 +85,7 @@ func TestDatabaseOutageAndRollback(t *testing.T) {
 		time.Sleep(2 * time.Second)                      // a write soon after another would skip the freshness check before its commit
 		table.old.Store(old)
 		for range 2 {
-			expectRefusal(t, s.hosts[1].client("p", "v1"), CodeStorageRolledBack, "add", "count")
+			expectRefusal(t, s.hosts[1].client("p", "v1"), client.CodeStorageRolledBack, "add", "count")
 		}
 		cfg := s.cfg
 		cfg.Files = persisttest.NewFiles()
@@ -128,7 +129,7 @@ func (r cutRegister) Swap(ctx context.Context, version uint64, digest [32]byte) 
 func cutOffBy(network *unreliableTable) func(*Config) {
 	return func(c *Config) {
 		registers := c.Registers
-		c.Registers = func(id ProjectID) persist.Register { return cutRegister{registers(id), network} }
+		c.Registers = func(id client.ProjectID) persist.Register { return cutRegister{registers(id), network} }
 	}
 }
 
@@ -138,9 +139,9 @@ func TestSchedulesWaitForTheDatabase(t *testing.T) {
 		table := &unreliableTable{Table: new(persisttest.Table)}
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return cutRegister{registers(id), table} }
+			c.Table, c.Registers = table, func(id client.ProjectID) persist.Register { return cutRegister{registers(id), table} }
 		})
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
 		time.Sleep(time.Minute + 10*time.Second)
 		for _, w := range s.hosts {
 			w.host.pool.Evict()

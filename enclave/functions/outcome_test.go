@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -45,7 +46,7 @@ func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 			var on atomic.Bool
 			s := newSite(t, 1, func(c *Config) {
 				registers := c.Registers
-				c.Registers = func(id ProjectID) persist.Register { return lostReplyRegister{registers(id), &on} }
+				c.Registers = func(id client.ProjectID) persist.Register { return lostReplyRegister{registers(id), &on} }
 				if !shared {
 					c.Table, c.Address = nil, ""
 				}
@@ -57,7 +58,7 @@ func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 			on.Store(true)
 			_, err := c.Call(t.Context(), "add", args("count"))
 			on.Store(false)
-			if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+			if !errors.Is(err, client.ErrUnknown) || errors.Is(err, client.ErrRefused) {
 				t.Errorf("shared table: %v; call with an unconfirmed commit: %v, want ErrUnknown and no refusal", shared, err)
 			}
 			if got := mustCall(t, c, "get", "count"); got != `"x"` {
@@ -92,10 +93,10 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 	w := newSite(t, 1, func(c *Config) {
 		registers := c.Registers
 		c.Files, c.Table, c.Address = files, nil, ""
-		c.Registers = func(id ProjectID) persist.Register { return forkingRegister{registers(id), &others} }
+		c.Registers = func(id client.ProjectID) persist.Register { return forkingRegister{registers(id), &others} }
 	}).testHost
 	w.deploy("p", "v1", 1)
-	var other *Client
+	var other *client.Client
 	others = func() {
 		cfg := w.cfg
 		cfg.Files = files.Clone()
@@ -104,7 +105,7 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 		other = next.client("p", "v1")
 		mustCall(t, other, "put", "k", "v")
 	}
-	if _, err := w.client("p", "v1").Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+	if _, err := w.client("p", "v1").Call(t.Context(), "add", args("count")); !errors.Is(err, client.ErrUnknown) || errors.Is(err, client.ErrRefused) {
 		t.Errorf("forked call: %v, want ErrUnknown and no refusal", err)
 	}
 	if got := mustCall(t, other, "get", "count"); got != `"x"` {
@@ -116,7 +117,7 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		for range 2 {
 			mustCall(t, c, "add", "count")
 		}
@@ -124,11 +125,11 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 		registers.swapDelay.Store(int64(16 * time.Second)) // the cluster has no leader for a while
 		id, err := c.Start(t.Context(), "add", args("count"))
 		registers.swapDelay.Store(0)
-		if !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, client.ErrUnknown) {
 			t.Fatalf("Start during a slow swap: %v, want ErrUnknown", err)
 		}
 		time.Sleep(time.Hour)
-		if _, err := c.Result(t.Context(), id); errors.Is(err, ErrPending) {
+		if _, err := c.Result(t.Context(), id); errors.Is(err, client.ErrPending) {
 			t.Errorf("Result an hour later: %v, want the call to have ended", err)
 		}
 	})
@@ -139,7 +140,7 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		var held *http.Request
 		c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if r.Method != http.MethodPost || held != nil {
@@ -150,11 +151,11 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 			return nil, errors.New("the load balancer has given up")
 		})}
 		id, err := c.Start(t.Context(), "add", args("paid"))
-		if !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, client.ErrUnknown) {
 			t.Fatalf("withheld Start: %v, want ErrUnknown", err)
 		}
 		_, told := c.Result(t.Context(), id)
-		if !errors.Is(told, ErrUnknown) {
+		if !errors.Is(told, client.ErrUnknown) {
 			t.Fatalf("Result of the withheld call: %v, want ErrUnknown", told)
 		}
 		if _, err := s.RoundTrip(held); err != nil {
@@ -172,11 +173,11 @@ var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesUnderRandomFaults")
 // recordedCall records a call, and everything that its caller learnt.
 type recordedCall struct {
 	name, function string
-	outcome        Outcome
+	outcome        client.Outcome
 	err            error
-	job            Invocation // set for an asynchronous call
-	saw            []string   // ledgers in the result, the exception and the logs
-	after          []string   // calls that were confirmed before this one began
+	job            client.Invocation // set for an asynchronous call
+	saw            []string          // ledgers in the result, the exception and the logs
+	after          []string          // calls that were confirmed before this one began
 }
 
 // chaosRun is one run of fault injection: a site whose machines fail, behind a hostile load balancer.
@@ -219,7 +220,7 @@ func (d *chaosRun) deliverUnreliably(r *http.Request) (*http.Response, error) {
 	case 1: // deliver it, but forge a refusal
 		_, _ = deliver(r.Context(), d.anyMachine())
 		w := httptest.NewRecorder()
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, "nothing has happened")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, client.CodeBusy, "nothing has happened")
 		return w.Result(), nil
 	case 2: // deliver it twice
 		_, _ = deliver(r.Context(), d.anyMachine())
@@ -257,7 +258,7 @@ func (d *chaosRun) breakMachines(ctx context.Context) {
 }
 
 // callOnce calls a randomly chosen function, and records what the caller learnt.
-func (d *chaosRun) callOnce(ctx context.Context, c *Client, name string) {
+func (d *chaosRun) callOnce(ctx context.Context, c *client.Client, name string) {
 	functions := []string{"add", "add", "add", "add", "read", "pay", "pay", "throw", "payAndThrow", "slow", "endless", "start"}
 	r := &recordedCall{name: name, function: functions[d.randomBelow(len(functions))]}
 	d.mu.Lock()
@@ -265,27 +266,27 @@ func (d *chaosRun) callOnce(ctx context.Context, c *Client, name string) {
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	var res Result
+	var res client.Result
 	if r.function == "start" {
 		r.job, r.err = c.Start(ctx, "add", args(name))
 	} else if res, r.err = c.Call(ctx, r.function, args(name)); r.err == nil {
 		r.saw = []string{strings.Trim(string(res.Value), `"`)}
 	}
-	if thrown, ok := errors.AsType[*CallError](r.err); ok {
+	if thrown, ok := errors.AsType[*client.CallError](r.err); ok {
 		res.Logs = thrown.Logs
-		if thrown.Code == CodeScript {
+		if thrown.Code == client.CodeScript {
 			r.saw = []string{thrown.Message}
 		}
 	}
 	for _, line := range res.Logs {
 		r.saw = append(r.saw, line.Text)
 	}
-	if errors.Is(r.err, ErrBusy) {
+	if errors.Is(r.err, client.ErrBusy) {
 		time.Sleep(time.Second)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	r.outcome, d.told = OutcomeOf(r.err), append(d.told, r)
+	r.outcome, d.told = client.OutcomeOf(r.err), append(d.told, r)
 	if r.err == nil && r.function != "read" && r.function != "start" {
 		d.happened = append(d.happened, name)
 	}
@@ -298,8 +299,8 @@ func (d *chaosRun) endedAsRefused(r *recordedCall) bool {
 		return false
 	}
 	_, err := d.newClient("p", d.newBalancer()).Result(d.t.Context(), r.job)
-	refused, ok := errors.AsType[*CallError](err)
-	return ok && refused.Code != CodePending
+	refused, ok := errors.AsType[*client.CallError](err)
+	return ok && refused.Code != client.CodePending
 }
 
 // checkOutcomes compares what each caller was told with the ledger, and with the requests that other servers have got.
@@ -312,8 +313,8 @@ func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 		// A call takes effect at most once, stores nothing if it fails, and has the effect that its reported outcome promises.
 		switch {
 		case stored > 1 || len(fetched) > 1, throws && stored > 0,
-			r.outcome == OutcomeHappened && r.function != "read" && stored != 1 && !d.endedAsRefused(r),
-			r.outcome == OutcomeNotHappened && stored+len(fetched) > 0:
+			r.outcome == client.OutcomeHappened && r.function != "read" && stored != 1 && !d.endedAsRefused(r),
+			r.outcome == client.OutcomeNotHappened && stored+len(fetched) > 0:
 			t.Errorf("%s of %s was told %s (%v). It was stored %d times, and has fetched %d times", r.function, r.name, r.outcome, r.err, stored, len(fetched))
 		}
 		// Every state that a call revealed must be a prefix of the final ledger, and must include all calls confirmed before it began.
@@ -332,14 +333,14 @@ func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 // database and the cluster fail, clocks jump, and the machines' host withholds and repeats requests. In the end it delivers all of them again.
 func TestOutcomesUnderRandomFaults(t *testing.T) {
 	testtier.Long(t)
-	outcomeCounts, openCommits := map[Outcome]int{}, 0
+	outcomeCounts, openCommits := map[client.Outcome]int{}, 0
 	for seed := range uint64(*badDays) {
 		inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
 			d := &chaosRun{ledgerSite: s, random: rand.New(rand.NewPCG(seed, 0))}
-			s.deployLedger("p", Settings{})
-			deletions := make([]Outcome, 4)
+			s.deployLedger("p", client.Settings{})
+			deletions := make([]client.Outcome, 4)
 			for i := range deletions {
-				s.deployLedger(fmt.Sprint("doomed", i), Settings{})
+				s.deployLedger(fmt.Sprint("doomed", i), client.Settings{})
 			}
 			during, end := context.WithCancel(t.Context())
 			var callers, breaker sync.WaitGroup
@@ -352,7 +353,7 @@ func TestOutcomesUnderRandomFaults(t *testing.T) {
 						// Four of the callers also delete a project each, at different points of the run.
 						if name := fmt.Sprint("doomed", i); i < len(deletions) && n == 5*i+2 {
 							_, err := s.newClient(name, d.deliverUnreliably).Delete(t.Context(), s.owner, name)
-							deletions[i] = OutcomeOf(err)
+							deletions[i] = client.OutcomeOf(err)
 						}
 					}
 				})
@@ -373,16 +374,16 @@ func TestOutcomesUnderRandomFaults(t *testing.T) {
 			d.checkOutcomes(t, readLedger(t, s.newClient("p", s.newBalancer())))
 			for i, outcome := range deletions {
 				_, err := s.newClient(fmt.Sprint("doomed", i), s.newBalancer()).Call(t.Context(), "read", args(""))
-				if outcome == OutcomeHappened && !errors.Is(err, ErrProjectNotFound) {
+				if outcome == client.OutcomeHappened && !errors.Is(err, client.ErrProjectNotFound) {
 					t.Errorf("call after a confirmed deletion: %v, want ErrProjectNotFound", err)
 				}
-				if outcome == OutcomeNotHappened && err != nil {
+				if outcome == client.OutcomeNotHappened && err != nil {
 					t.Errorf("call after a deletion that reported no effect: %v, want success", err)
 				}
 			}
 			for _, r := range d.told {
 				outcomeCounts[r.outcome]++
-				if errors.Is(r.err, ErrStorage) && r.outcome == OutcomeUnknown {
+				if errors.Is(r.err, client.ErrStorage) && r.outcome == client.OutcomeUnknown {
 					openCommits++
 				}
 			}

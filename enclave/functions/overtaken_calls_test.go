@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
@@ -85,7 +86,7 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 				} else {
 					s := newSite(t, hosts)
 					s.partitionHosts()
-					s.deployNext("p", "v1", Settings{})
+					s.deployNext("p", "v1", client.Settings{})
 					w, other = s.hosts[0], s.hosts[1]
 				}
 				c := w.client("p", "v1")
@@ -200,7 +201,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 				}
 				continue
 			}
-			seen := func(c *Client) history.State {
+			seen := func(c *client.Client) history.State {
 				t.Helper()
 				s, ok := w.host.pool.Marks.Open(wire.ProjectID(c.Target.Project), marksOf(c)[len(marksOf(c))-1])
 				if !ok {
@@ -220,7 +221,7 @@ func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		for asks := range s.hosts { // the index of the host that receives the fetching call
 			key := fmt.Sprint("a", asks)
 			var calls sync.WaitGroup
@@ -241,7 +242,7 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse) // until they know each other
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		const run = 2 * time.Second
 		var over atomic.Bool
 		var quick sync.WaitGroup
@@ -293,7 +294,7 @@ func TestWriteLockOfACrashedHostBlocksNoWriter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		owner := s.ownerIndex("p")
 		c, lost := s.clientAt(1-owner, "p", "v1"), s.clientAt(owner, "p", "v1")
 		var writer sync.WaitGroup

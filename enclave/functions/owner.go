@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -16,7 +17,7 @@ import (
 
 // Deploy answers one encrypted deployment, and reports errors as Call does. The code is deployed only if it loads, and if the
 // project's owner has signed it for this runtime with a higher sequence number than the last one.
-func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
+func (h *Host) Deploy(ctx context.Context, id client.ProjectID, sealed []byte) ([]byte, error) {
 	return h.deploy(ctx, wire.ProjectID(id), sealed)
 }
 

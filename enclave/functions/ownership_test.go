@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres"
@@ -29,7 +30,7 @@ func inLedgerSite(t *testing.T, hosts int, test func(t *testing.T, s *ledgerSite
 }
 
 // readLedger returns the ledger of a project.
-func readLedger(t testing.TB, c *Client) []string {
+func readLedger(t testing.TB, c *client.Client) []string {
 	t.Helper()
 	var ledger string
 	if err := json.Unmarshal([]byte(mustCall(t, c, "read", "")), &ledger); err != nil {
@@ -43,7 +44,7 @@ func readLedger(t testing.TB, c *Client) []string {
 func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 	for _, hosts := range []int{1, 16} {
 		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
-			c := s.deployLedger("p", Settings{})
+			c := s.deployLedger("p", client.Settings{})
 			var callers sync.WaitGroup
 			for i := range 16 {
 				c := s.newClient("p", s.newBalancer())
@@ -77,7 +78,7 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 	}{"dead": {dead, time.Second}, "frozen": {frozen, 8 * time.Second}, "cut off": {cutFromHosts, time.Second}, "without its database": {noDatabase, 7 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
-				mustCall(t, s.deployLedger("p", Settings{}), "add", "before")
+				mustCall(t, s.deployLedger("p", client.Settings{}), "add", "before")
 				owner := s.findServingMachines(s.newClient("p", nil))[0]
 				other := s.listMachines()[(slices.Index(s.listMachines(), owner)+1)%3]
 				caller := s.newClient("p", other.deliverRequest)
@@ -115,12 +116,12 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 // The owner's successor must not get a call that the owner may have run.
 func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 	inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
-		c := s.deployLedger("p", Settings{})
+		c := s.deployLedger("p", client.Settings{})
 		owner := s.findServingMachines(c)[0]
 		caller := s.newClient("p", s.listMachines()[(slices.Index(s.listMachines(), owner)+1)%3].deliverRequest)
 		mustCall(t, caller, "add", "first")
 		time.AfterFunc(longCall/2, func() { owner.fault.Store(dead) })
-		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {
+		if _, err := caller.Call(t.Context(), "slow", args("second")); client.OutcomeOf(err) != client.OutcomeUnknown {
 			t.Errorf("the owner has died during the call: %v, want an unknown outcome", err)
 		}
 		renewSession(t, caller)
@@ -133,8 +134,8 @@ func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 // A forged relay header does not make other hosts serve a call, which would bypass the caller's rate limit.
 func TestCallerCannotChooseItsHost(t *testing.T) {
 	inLedgerSite(t, 4, func(t *testing.T, s *ledgerSite) {
-		key := bytes.Repeat([]byte{1}, CallerKeySize)
-		s.deployLedger("p", Settings{Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: 3}}})
+		key := bytes.Repeat([]byte{1}, client.CallerKeySize)
+		s.deployLedger("p", client.Settings{Callers: []client.Caller{{Name: "ada", Key: client.HashCallerKey(key), PerMinute: 3}}})
 		balancer := s.newBalancer()
 		c := s.newClient("p", func(r *http.Request) (*http.Response, error) {
 			r.Header.Set(site.RelayHeader, base64.StdEncoding.EncodeToString(make([]byte, 41)))
@@ -145,7 +146,7 @@ func TestCallerCannotChooseItsHost(t *testing.T) {
 			mustCall(t, c, "add", "n")
 		}
 		for range 4 {
-			expectRefusal(t, c, CodeRate, "add", "n")
+			expectRefusal(t, c, client.CodeRate, "add", "n")
 		}
 	})
 }
@@ -153,7 +154,7 @@ func TestCallerCannotChooseItsHost(t *testing.T) {
 func TestProjectWithoutDataRunsOnAllHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		c := s.deployNext("p", "v1", Settings{Data: DataNone})
+		c := s.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		for range 9 {
 			mustCall(t, c, "echo")
 		}
@@ -167,11 +168,11 @@ func TestProjectWithoutDataRunsOnAllHosts(t *testing.T) {
 
 // writeLoad lets 16 callers write to the given number of projects for the duration last.
 func writeLoad(t testing.TB, s *ledgerSite, projects int, last time.Duration) (tripsPerWrite, writesPerSecond float64) {
-	var clients []*Client
+	var clients []*client.Client
 	for i := range 16 {
 		name := fmt.Sprint("p", projects, "-", i%projects)
 		if i < projects {
-			s.deployLedger(name, Settings{})
+			s.deployLedger(name, client.Settings{})
 		}
 		clients = append(clients, s.newClient(name, s.newBalancer()))
 		mustCall(t, clients[i], "count", "first")
@@ -229,18 +230,18 @@ func BenchmarkRoundTrips(b *testing.B) {
 func TestHostsThatDoNotReachEachOther(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deployNext("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", client.Settings{})
 	s.mu.Lock()
 	s.cut["host-1"] = true
 	s.mu.Unlock()
 	ran := 0
 	for range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[1].host.currentSession(), "add", args("count"))
+		sealed, opener, err := client.SealCall(c.Target, s.hosts[1].host.currentSession(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		// Only host 1, which issued the session, runs the call.
-		for i, want := range []error{ErrStaleSession, nil, ErrStaleSession} {
+		for i, want := range []error{client.ErrStaleSession, nil, client.ErrStaleSession} {
 			reply, err := s.hosts[i].host.Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
 			if err != nil {
 				t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
@@ -30,7 +31,7 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 		}
 		c.Python = []string{pythontest.Folder(t)}
 	})
-	files := map[string][]byte{"main.py": []byte("def one(): return 1"), "assets/a.txt": []byte(strings.Repeat("x", MostCode-1000))}
+	files := map[string][]byte{"main.py": []byte("def one(): return 1"), "assets/a.txt": []byte(strings.Repeat("x", client.MostCode-1000))}
 	code := string((&python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: files}).Encode())
 	w.deploy("p", code, 1)
 	if err := w.host.Close(); err != nil {
@@ -40,7 +41,7 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 	if got := mustCall(t, w.client("p", code), "one"); got != "1" {
 		t.Errorf("after a restart: %s, want 1", got)
 	}
-	if _, err := SignDeploymentWith(w.owner, "p", testRuntime, []byte(code), 2, Settings{Limits: Limits{Bundle: MaxCode}}); !errors.Is(err, ErrTooLarge) {
+	if _, err := client.SignDeploymentWith(w.owner, "p", testRuntime, []byte(code), 2, client.Settings{Limits: client.Limits{Bundle: client.MaxCode}}); !errors.Is(err, client.ErrTooLarge) {
 		t.Errorf("with a lower limit: %v, want ErrTooLarge", err)
 	}
 }
@@ -89,7 +90,7 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	code = pythonBundle(archive, "from claviger import kv\ndef count(): return kv.increment('n', 10)")
 	w.deploy("p", code, 2)
 	count("12")
-	if _, err := w.client("new", code).Deploy(t.Context(), w.owner, "new", []byte(code), 1); !errors.Is(err, ErrQuota) || !strings.Contains(err.Error(), python.HashOf(archive).String()) {
+	if _, err := w.client("new", code).Deploy(t.Context(), w.owner, "new", []byte(code), 1); !errors.Is(err, client.ErrQuota) || !strings.Contains(err.Error(), python.HashOf(archive).String()) {
 		t.Errorf("a new project with an interpreter that the host does not have: %v, want ErrQuota with the interpreter's hash", err)
 	}
 

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
@@ -27,7 +28,7 @@ import (
 // tryDeploy deploys as the given owner, and returns the error instead of failing the test.
 func (w *testHost) tryDeploy(owner ed25519.PrivateKey, project, code string, sequence uint64) error {
 	w.t.Helper()
-	id, err := ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
+	id, err := client.ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -41,13 +42,13 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 	t.Parallel()
 	listed := newOwnerKey(t)
 	w := newTestHost(t, func(c *Config) { c.OpenToAnyOwner = false })
-	if err := w.tryDeploy(listed, "p", "v1", 1); !errors.Is(err, ErrOwnerNotAllowed) {
+	if err := w.tryDeploy(listed, "p", "v1", 1); !errors.Is(err, client.ErrOwnerNotAllowed) {
 		t.Fatalf("without a list: %v, want ErrOwnerNotAllowed", err)
 	}
 	w.cfg.Owners = []ed25519.PublicKey{newOwnerKey(t).Public().(ed25519.PublicKey), listed.Public().(ed25519.PublicKey)}
 	w.restart()
 	err := w.tryDeploy(w.owner, "p", "v1", 1)
-	if !errors.Is(err, ErrOwnerNotAllowed) || !strings.Contains(err.Error(), fmt.Sprintf("%x", w.owner.Public())) {
+	if !errors.Is(err, client.ErrOwnerNotAllowed) || !strings.Contains(err.Error(), fmt.Sprintf("%x", w.owner.Public())) {
 		t.Errorf("an unlisted owner: %v, want ErrOwnerNotAllowed with the key", err)
 	}
 	if n := w.runner.loaded.Load(); n != 0 {
@@ -64,7 +65,7 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 	if got := mustCall(t, w.client("p", "v1"), "echo", "a"); got != `["a"]` {
 		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
-	if err := w.tryDeploy(listed, "p", "v2", 2); !errors.Is(err, ErrOwnerNotAllowed) {
+	if err := w.tryDeploy(listed, "p", "v2", 2); !errors.Is(err, client.ErrOwnerNotAllowed) {
 		t.Errorf("after leaving the list: %v, want ErrOwnerNotAllowed", err)
 	}
 }
@@ -76,7 +77,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	w.deploy("a", "v1", 1)
 	w.deploy("b", "v1", 1)
 	for _, when := range []string{"before", "after"} {
-		if err := w.tryDeploy(newOwnerKey(t), "c", "v1", 1); !errors.Is(err, ErrQuota) {
+		if err := w.tryDeploy(newOwnerKey(t), "c", "v1", 1); !errors.Is(err, client.ErrQuota) {
 			t.Errorf("a third project %s a restart: %v, want ErrQuota", when, err)
 		}
 		w.restart()
@@ -100,7 +101,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	move(other.cfg.Files.(*persisttest.Files), files, "moved")
-	expectRefusal(t, w.client("moved", "v1"), CodeQuota, "echo")
+	expectRefusal(t, w.client("moved", "v1"), client.CodeQuota, "echo")
 	// A project whose files were removed stops counting at the next start.
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
@@ -111,7 +112,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 		t.Errorf(`the moved project: %s, want "v1"`, got)
 	}
 	w.restart()
-	expectRefusal(t, w.client("b", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("b", "v1"), client.CodeProjectNotFound, "echo")
 	if n, _ := w.host.local.Disk.Totals(); n != 2 {
 		t.Errorf("%d projects are known, want 2", n)
 	}
@@ -147,7 +148,7 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 		}
 	}
 	files.Set(catalog.ListFile, make([]byte, 32*catalog.MaxListed+32))
-	if _, err := New(t.Context(), w.cfg); !errors.Is(err, ErrFormat) {
+	if _, err := New(t.Context(), w.cfg); !errors.Is(err, client.ErrFormat) {
 		t.Errorf("a huge catalogue: %v, want ErrFormat", err)
 	}
 }
@@ -174,7 +175,7 @@ func TestDiskIsBounded(t *testing.T) {
 	fill := strings.Repeat("v", 60_000)
 	written := 0
 	for i := range 10 {
-		if _, err := greedy.Call(t.Context(), "put", args(fmt.Sprint(i), fill)); errors.Is(err, ErrStorage) {
+		if _, err := greedy.Call(t.Context(), "put", args(fmt.Sprint(i), fill)); errors.Is(err, client.ErrStorage) {
 			break
 		} else if err != nil {
 			t.Fatal(err)
@@ -184,7 +185,7 @@ func TestDiskIsBounded(t *testing.T) {
 	if n := fileBytes(files); written != 4 || n > 340_000 {
 		t.Errorf("%d values of 60 kB were written and the files have %d bytes, want 4 and at most 340000", written, n)
 	}
-	expectRefusal(t, greedy, CodeStorageFull, "put", "more", fill)
+	expectRefusal(t, greedy, client.CodeStorageFull, "put", "more", fill)
 	if got := mustCall(t, greedy, "get", "3"); got != `"`+fill+`"` {
 		t.Error("a stored value changed when the disk became full")
 	}
@@ -193,7 +194,7 @@ func TestDiskIsBounded(t *testing.T) {
 	}
 	// After a write has failed midway, the accounting still matches the files.
 	files.FailAt(1, false)
-	expectRefusal(t, w.client("other", "v1"), CodeStorage, "put", "k", fill[:2000])
+	expectRefusal(t, w.client("other", "v1"), client.CodeStorage, "put", "k", fill[:2000])
 	files.FailAt(0, false)
 	if _, n := w.host.local.Disk.Totals(); n != fileBytes(files) {
 		t.Errorf("after a failed write %d bytes are accounted for, there are %d", n, fileBytes(files))
@@ -203,7 +204,7 @@ func TestDiskIsBounded(t *testing.T) {
 	if _, bytes := w.host.local.Disk.Totals(); bytes != fileBytes(files) {
 		t.Errorf("after a restart %d bytes are accounted for, there are %d", bytes, fileBytes(files))
 	}
-	expectRefusal(t, w.client("greedy", "v1"), CodeStorageFull, "put", "more", fill)
+	expectRefusal(t, w.client("greedy", "v1"), client.CodeStorageFull, "put", "more", fill)
 }
 
 // When the memory budget is full, the host closes the least recently used projects, but none with a running call. All memory
@@ -237,8 +238,8 @@ func TestMemoryIsBounded(t *testing.T) {
 		go func() { _, _ = c.Call(t.Context(), "wait", args()) }()
 		w.awaitPausedCall()
 	}
-	e := expectRefusal(t, w.client("p2", "v1"), CodeBusy, "get", "k")
-	if !errors.Is(e, ErrBusy) {
+	e := expectRefusal(t, w.client("p2", "v1"), client.CodeBusy, "get", "k")
+	if !errors.Is(e, client.ErrBusy) {
 		t.Errorf("the refusal %v does not match ErrBusy", e)
 	}
 	for _, name := range []string{"p0", "p1"} {
@@ -255,7 +256,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if err := w.tryDeploy(w.owner, "p3", "broken", 2); err == nil {
 		t.Error("broken code was deployed")
 	}
-	if err := w.tryDeploy(w.owner, "p3", "old", 1); !errors.Is(err, ErrStaleSequence) {
+	if err := w.tryDeploy(w.owner, "p3", "old", 1); !errors.Is(err, client.ErrStaleSequence) {
 		t.Errorf("an old deployment: %v, want ErrStaleSequence", err)
 	}
 	// A store that exceeds a lowered limit stays readable, and counts with its full size.
@@ -327,7 +328,7 @@ func TestOneProjectGetsHalfThePermits(t *testing.T) {
 		w.awaitPausedCall()
 	}
 	_, err := w.client("p", "v1").Call(t.Context(), "echo", args())
-	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeBusy {
+	if p, ok := errors.AsType[*client.Problem](err); !ok || p.Code != client.CodeBusy {
 		t.Errorf("a third call of the project: %v, want busy", err)
 	}
 	mustCall(t, w.client("q", "v1"), "echo")
@@ -453,17 +454,17 @@ func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	mustCall(t, w.client("p", "v1"), "put", "k", "kept")
 	w.runner.fail.Store(true)
 	w.restart()
-	expectRefusal(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
+	expectRefusal(t, w.client("p", "v1"), client.CodeSnapshot, "get", "k")
 	if err := w.tryDeploy(w.owner, "p", "v2", 2); !errors.Is(err, engine.ErrSnapshot) {
 		t.Errorf("code that does not load: %v, want ErrSnapshot", err)
 	}
 	w.runner.fail.Store(false)
 	w.restart()
 	w.runner.failOnly.Store(new("v1"))
-	if err := w.tryDeploy(w.owner, "p", "v0", 1); !errors.Is(err, ErrStaleSequence) {
+	if err := w.tryDeploy(w.owner, "p", "v0", 1); !errors.Is(err, client.ErrStaleSequence) {
 		t.Errorf("an old sequence: %v, want ErrStaleSequence", err)
 	}
-	expectRefusal(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
+	expectRefusal(t, w.client("p", "v1"), client.CodeSnapshot, "get", "k")
 	w.deploy("p", "v2", 2)
 	if got := mustCall(t, w.client("p", "v2"), "get", "k"); got != `"kept"` {
 		t.Errorf(`value after the replacement = %s, want "kept"`, got)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 )
@@ -33,7 +34,7 @@ func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
 		var diverged atomic.Bool
 		s, _ := newSiteWithFiles(t, func(c *Config) {
 			registers := c.Registers
-			c.Registers = func(id ProjectID) persist.Register { return divergingRegister{registers(id), &diverged} }
+			c.Registers = func(id client.ProjectID) persist.Register { return divergingRegister{registers(id), &diverged} }
 		})
 		s.deploy("p", "v1", 1)
 		mustCall(t, s.client("p", "v1"), "put", "k", "v")

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -31,29 +32,29 @@ func TestOutcomes(t *testing.T) {
 				return honest.RoundTrip(r)
 			}
 			rec := httptest.NewRecorder()
-			httpserver.Refuse(rec, http.StatusServiceUnavailable, CodeBusy, "try again")
+			httpserver.Refuse(rec, http.StatusServiceUnavailable, client.CodeBusy, "try again")
 			return rec.Result(), nil
 		}
 	}
-	all := []error{ErrRefused, ErrBusy, ErrUnknown}
+	all := []error{client.ErrRefused, client.ErrBusy, client.ErrUnknown}
 	for name, tc := range map[string]struct {
 		host     http.RoundTripper
 		function string
 		want     []error
 	}{
 		"an answer":                         {honest, "echo", nil},
-		"no such function":                  {honest, "nothing", []error{ErrRefused}},
-		"busy before anything was sent":     {busy(http.MethodGet), "echo", []error{ErrBusy}},
-		"the host says that it is busy":     {busy(http.MethodPost), "echo", []error{ErrBusy, ErrUnknown}},
-		"the answer is lost":                {replyDropper{honest}, "echo", []error{ErrUnknown}},
-		"the host answers in place of it":   {forgeReplies(honest), "echo", []error{ErrUnknown}},
-		"the answer to the second delivery": {deliverTwice(honest), "echo", []error{ErrUnknown}},
+		"no such function":                  {honest, "nothing", []error{client.ErrRefused}},
+		"busy before anything was sent":     {busy(http.MethodGet), "echo", []error{client.ErrBusy}},
+		"the host says that it is busy":     {busy(http.MethodPost), "echo", []error{client.ErrBusy, client.ErrUnknown}},
+		"the answer is lost":                {replyDropper{honest}, "echo", []error{client.ErrUnknown}},
+		"the host answers in place of it":   {forgeReplies(honest), "echo", []error{client.ErrUnknown}},
+		"the answer to the second delivery": {deliverTwice(honest), "echo", []error{client.ErrUnknown}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := w.client("p", "v1")
 			c.HTTP = &http.Client{Transport: tc.host}
-			err := (&Project{Client: c}).Call(t.Context(), tc.function, []any{"a"}, nil)
+			err := (&client.Project{Client: c}).Call(t.Context(), tc.function, []any{"a"}, nil)
 			if (err == nil) != (tc.want == nil) {
 				t.Fatalf("Call = %v, want the errors %v", err, tc.want)
 			}
@@ -64,8 +65,8 @@ func TestOutcomes(t *testing.T) {
 			}
 		})
 	}
-	sealed := &CallError{Code: CodeBusy}
-	if !errors.Is(sealed, ErrBusy) || errors.Is(sealed, ErrUnknown) || errors.Is(sealed, ErrRefused) {
+	sealed := &client.CallError{Code: client.CodeBusy}
+	if !errors.Is(sealed, client.ErrBusy) || errors.Is(sealed, client.ErrUnknown) || errors.Is(sealed, client.ErrRefused) {
 		t.Error("an encrypted busy refusal must match ErrBusy, and neither ErrUnknown nor ErrRefused")
 	}
 }
@@ -118,7 +119,7 @@ func TestRefusedAfterItRan(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.deploy("p", "v2", 2)
-	if err := deliver(); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+	if err := deliver(); !errors.Is(err, client.ErrUnknown) || errors.Is(err, client.ErrRefused) {
 		t.Errorf("a call that has run is refused with %v, want ErrUnknown", err)
 	}
 }
@@ -139,11 +140,11 @@ func TestRefusedCallCannotBeReplayed(t *testing.T) {
 		return err
 	}
 	w.deploy("p", "v2", 2)
-	if err := deliver(); !errors.Is(err, ErrCodeHashMismatch) || !errors.Is(err, ErrRefused) {
+	if err := deliver(); !errors.Is(err, client.ErrCodeHashMismatch) || !errors.Is(err, client.ErrRefused) {
 		t.Fatalf("call while other code is deployed: %v, want a refusal with ErrCodeHashMismatch", err)
 	}
 	w.deploy("p", "v1", 3)
-	if err := deliver(); !errors.Is(err, ErrDuplicate) {
+	if err := deliver(); !errors.Is(err, client.ErrDuplicate) {
 		t.Errorf("a refused call, delivered again: %v, want ErrDuplicate", err)
 	}
 	if got := mustCall(t, c, "get", "n"); got != "null" {
@@ -179,7 +180,7 @@ func TestRestartMakesNoSecondCall(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() {})}
-	if err := (&Project{Client: c}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
+	if err := (&client.Project{Client: c}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, client.ErrUnknown) {
 		t.Errorf("call that was replayed after a restart: %v, want ErrUnknown", err)
 	}
 	if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
@@ -196,7 +197,7 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 		c := w.client("p", "v1")
 		c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() { time.Sleep(time.Second) })}
 		id, err := c.Start(t.Context(), "add", args("n"))
-		if !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, client.ErrUnknown) {
 			t.Errorf("Start = %v, want ErrUnknown", err)
 		}
 		synctest.Wait()
@@ -225,7 +226,7 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 			posted = r.Method == http.MethodPost
 			return host(r)
 		})}
-		if _, err := c.Call(t.Context(), "add", args("n")); !errors.Is(err, ErrUnknown) {
+		if _, err := c.Call(t.Context(), "add", args("n")); !errors.Is(err, client.ErrUnknown) {
 			t.Errorf("the host gives no other session: %v, want ErrUnknown", err)
 		}
 
@@ -234,7 +235,7 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 			synctest.Wait()
 			w.deploy("p", "v2", 2)
 		})}
-		if _, err := c.Start(t.Context(), "add", args("n")); !errors.Is(err, ErrUnknown) {
+		if _, err := c.Start(t.Context(), "add", args("n")); !errors.Is(err, client.ErrUnknown) {
 			t.Errorf("an accepted call is refused the second time: %v, want ErrUnknown", err)
 		}
 		if got := mustCall(t, w.client("p", "v2"), "get", "n"); got != `"xx"` {

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -56,7 +57,7 @@ func TestSchedulesRunOnTimeAfterATakeover(t *testing.T) {
 				var ids []wire.ProjectID
 				for i := range projects {
 					project := fmt.Sprint("p", i)
-					s.deployNext(project, "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}})
+					s.deployNext(project, "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}})
 					ids = append(ids, wire.ProjectID(s.projectID(project)))
 					synctest.Wait()
 				}

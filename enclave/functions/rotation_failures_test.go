@@ -4,6 +4,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
@@ -40,7 +41,7 @@ func TestProjectWithoutDataServesAfterAFailedRotation(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRotatingSite(t, false)
 			files := r.cfg.Files.(*persisttest.Files)
-			r.deployNext("p", "v1", Settings{Data: DataNone})
+			r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 			mustCall(t, r.client("p", "v1"), "echo")
 			const forGood = true
 			files.FailAt(step, forGood)

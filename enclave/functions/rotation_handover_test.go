@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -37,7 +38,7 @@ func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 		e := newHandoverFixture(t, true)
 		for sequence := range uint64(2) {
 			e.restartAs(persisttest.NewFiles(), e.build)
-			if _, err := e.client("beside", "v1").DeployWith(t.Context(), e.owner, "beside", []byte("v1"), sequence+1, Settings{Data: DataNone}); err != nil {
+			if _, err := e.client("beside", "v1").DeployWith(t.Context(), e.owner, "beside", []byte("v1"), sequence+1, client.Settings{Data: client.DataNone}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -93,7 +94,7 @@ func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 		r.deploy("p", "v1", 1)
 		other := r.startOtherHost(persisttest.NewFiles())
 		other.moveTo(table, "http://host-1")
-		if _, err := other.client("p", "v1").DeployAnew(t.Context(), r.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
+		if _, err := other.client("p", "v1").DeployAnew(t.Context(), r.owner, "p", []byte("v1"), 2, client.Settings{}); err != nil {
 			t.Fatal(err)
 		}
 		if err := other.host.Close(); err != nil {

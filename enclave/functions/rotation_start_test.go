@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
@@ -73,7 +74,7 @@ func (r *rotatingSite) restartAndCount(allowedStores int64) int {
 // deployIdleProjects deploys the projects p0, p1 and so on, and stores a value in each.
 func (r *rotatingSite) deployIdleProjects() {
 	for i := range idleProjects {
-		mustCall(r.t, r.deployNext(fmt.Sprint("p", i), "v1", Settings{}), "put", "k", "v")
+		mustCall(r.t, r.deployNext(fmt.Sprint("p", i), "v1", client.Settings{}), "put", "k", "v")
 	}
 }
 
@@ -127,7 +128,7 @@ func TestStartAfterARotationOpensNoIdleProject(t *testing.T) {
 		}
 		mustCall(t, r.client("p0", "v1"), "get", "k")
 		mustCall(t, r.client("p1", "v1"), "put", "other", "v")
-		r.deployNext("new", "v1", Settings{})
+		r.deployNext("new", "v1", client.Settings{})
 		for _, want := range []int{2, 0} {
 			if opened := r.restartAndCount(allStores); opened != want {
 				t.Errorf("a later start has opened %d projects, want %d", opened, want)
@@ -361,7 +362,7 @@ func TestInterruptedCheckKeepsTheHold(t *testing.T) {
 // Each commit changes what Catalog.ClaimedState returns, whichever of the two heads of a file it overwrites.
 func TestHeadChangesWithEachCommit(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
-		c := r.deployNext("p", "v1", Settings{})
+		c := r.deployNext("p", "v1", client.Settings{})
 		seen := map[[32]byte]bool{}
 		for i := range 4 {
 			mustCall(t, c, "add", "count")
@@ -382,7 +383,7 @@ func TestOutdatedFilesRaiseNoHoldAtARenewal(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRotatingSite(t, false)
 				for _, p := range []string{"p1", "p3"} {
-					mustCall(t, r.deployNext(p, "v1", Settings{}), "put", "k", "v")
+					mustCall(t, r.deployNext(p, "v1", client.Settings{}), "put", "k", "v")
 				}
 				register := r.cfg.Registers(r.projectID("p3"))
 				_, restoredState, _ := register.Read(t.Context())
@@ -426,7 +427,7 @@ func (s *staleHeadTable) Head(ctx context.Context, store string, version uint64)
 func TestMarkNamesOnlyTheReencryptedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, true)
-		mustCall(t, r.deployNext("p3", "v1", Settings{}), "put", "k", "v")
+		mustCall(t, r.deployNext("p3", "v1", client.Settings{}), "put", "k", "v")
 		table := &staleHeadTable{Table: r.cfg.Table.(*persisttest.Table)}
 		r.cfg.Table = table
 		r.restartHost()

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -219,14 +220,14 @@ func TestForcedRetirementGivesNoOtherKey(t *testing.T) {
 func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
-		r.deployNext("p", "v1", Settings{Data: DataNone})
+		r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		key := mustCall(t, r.client("p", "v1"), "key")
 		r.policy.Rotate()
 		r.awaitKeyChange()
 		r.cfg.Keys = r.policy.Keys()
 		r.cfg.Files = persisttest.NewFiles()
 		r.restartHost()
-		r.deployNext("p", "v1", Settings{Data: DataNone})
+		r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		if mustCall(t, r.client("p", "v1"), "key") != key {
 			t.Error("the new host gives another key")
 		}
@@ -257,11 +258,11 @@ func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 		keys := func() string {
 			return mustCall(t, r.client("p", "v1"), "key") + mustCall(t, r.client("p", "v1"), "codeKey")
 		}
-		r.deployNext("p", "v1", Settings{Data: DataNone})
+		r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		before := keys()
 		r.policy.Rotate()
 		r.restartOnFiles(persisttest.NewFiles())
-		r.deployNext("p", "v1", Settings{Data: DataNone})
+		r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		if keys() != before {
 			t.Fatal("the new host gives other keys")
 		}
@@ -283,12 +284,12 @@ func TestProjectWithoutDataGetsItsPinsInARotation(t *testing.T) {
 		keys := func() string {
 			return mustCall(t, r.client("p", code), "key") + mustCall(t, r.client("p", code), "codeKey")
 		}
-		r.deployNext("p", code, Settings{Data: DataNone})
-		r.deployNext("keyless", "v1", Settings{Data: DataNone})
+		r.deployNext("p", code, client.Settings{Data: client.DataNone})
+		r.deployNext("keyless", "v1", client.Settings{Data: client.DataNone})
 		r.policy.Rotate()
 		r.awaitKeyChange()
 		first := r.restartOnFiles(persisttest.NewFiles())
-		r.deployNext("p", code, Settings{Data: DataNone})
+		r.deployNext("p", code, client.Settings{Data: client.DataNone})
 		there := keys()
 		r.restartOnFiles(first)
 		if here := keys(); here != there {
@@ -417,16 +418,16 @@ func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRotatingSite(t, false)
-				r.deployNext("p", c.before, Settings{Data: DataNone})
+				r.deployNext("p", c.before, client.Settings{Data: client.DataNone})
 				r.policy.Rotate()
 				r.awaitKeyChange()
 				first := r.restartOnFiles(persisttest.NewFiles())
-				r.deployNext("p", c.after, Settings{Data: DataNone})
+				r.deployNext("p", c.after, client.Settings{Data: client.DataNone})
 				there := mustCall(t, r.client("p", c.after), "key")
 
 				r.restartOnFiles(first)
 				if c.after != c.before {
-					r.deployNext("p", c.after, Settings{Data: DataNone})
+					r.deployNext("p", c.after, client.Settings{Data: client.DataNone})
 				}
 				if here := mustCall(t, r.client("p", c.after), "key"); here != there {
 					t.Errorf("the first host gives %s, and a new host %s", here, there)
@@ -441,15 +442,15 @@ func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
-		key := mustCall(t, r.deployNext("p", "v1", Settings{}), "key")
-		r.deployNext("p", "v1", Settings{Data: DataNone})
+		key := mustCall(t, r.deployNext("p", "v1", client.Settings{}), "key")
+		r.deployNext("p", "v1", client.Settings{Data: client.DataNone})
 		r.policy.Rotate()
 		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Fatal("the version that other hosts need was retired")
 		}
 		first := r.restartOnFiles(persisttest.NewFiles())
-		if mustCall(t, r.deployNext("p", "v1", Settings{Data: DataNone}), "key") != key {
+		if mustCall(t, r.deployNext("p", "v1", client.Settings{Data: client.DataNone}), "key") != key {
 			t.Error("a new host has another key")
 		}
 		r.policy.RetireUnsafe()
@@ -472,6 +473,6 @@ func (unpinnableKeys) Pin(context.Context, string, uint64) (uint64, error) {
 func TestProjectWithoutDataGetsNoKeyWithoutAPin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnableKeys{workloadkeystest.NewPolicy("p").Keys()} })
-		expectRefusal(t, s.deployNext("p", "v1", Settings{Data: DataNone}), CodeInternal, "key")
+		expectRefusal(t, s.deployNext("p", "v1", client.Settings{Data: client.DataNone}), client.CodeInternal, "key")
 	})
 }

@@ -53,15 +53,15 @@ func (w *testHost) wantSecret(project, code, want string) {
 
 // secretOrder seals an order to set the secret KEY, and returns a function that delivers it. If change is not nil, it alters the
 // order after signing.
-func (w *testHost) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() Code) {
+func (w *testHost) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() client.Code) {
 	m := must(wire.SignOrder(w.owner, testRuntime, wire.Session(w.host.currentSession()),
 		wire.OrderMessage{Do: wire.OrderPutSecrets, Project: "p", After: version, Secrets: []wire.Secret{{Name: "KEY", Value: []byte(value)}}}))
 	if change != nil {
 		change(&m)
 	}
 	request, opener := sealRawRequest(w.t.(*testing.T), w, wire.OrderInfo(testRuntime), must(wire.Codec.Marshal(m)))
-	return func() Code {
-		return Code(must(wire.OpenReply(opener, must(w.host.Order(w.t.Context(), request)))).Code)
+	return func() client.Code {
+		return client.Code(must(wire.OpenReply(opener, must(w.host.Order(w.t.Context(), request)))).Code)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestSecretsOfAProject(t *testing.T) {
 	w := newTestHost(t, func(c *Config) {
 		c.Files, c.Logger = persist.Dir(dir), slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
-	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrProjectNotFound) {
+	if err := w.putSecret("KEY", "x"); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("before a deployment: %v, want ErrProjectNotFound", err)
 	}
 	w.deploy("p", "v1", 1)
@@ -94,7 +94,7 @@ func TestSecretsOfAProject(t *testing.T) {
 			t.Errorf("%s shows the secret", name)
 		}
 	}
-	if err := w.ownerClient().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); OutcomeOf(err) != OutcomeNotHappened {
+	if err := w.ownerClient().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); client.OutcomeOf(err) != client.OutcomeNotHappened {
 		t.Errorf("deleting a secret that is not there: %v, want OutcomeNotHappened", err)
 	}
 	w.wantSecret("p", "v2", `"hunter2"`)
@@ -114,14 +114,14 @@ func TestLimitsOfSecrets(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	large := strings.Repeat("x", client.MaxSecret)
 	for _, name := range []string{"", "1A", "A-B", "A/B", "é", strings.Repeat("A", 129)} {
-		if err := w.putSecret(name, "x"); !errors.Is(err, ErrFormat) {
+		if err := w.putSecret(name, "x"); !errors.Is(err, client.ErrFormat) {
 			t.Errorf("the name %q: %v, want ErrFormat", name, err)
 		}
 	}
-	if err := w.putSecret("A", large+"x"); !errors.Is(err, ErrTooLarge) {
+	if err := w.putSecret("A", large+"x"); !errors.Is(err, client.ErrTooLarge) {
 		t.Errorf("one byte too many: %v, want ErrTooLarge", err)
 	}
-	if code := w.secretOrder(large+"x", 1, nil)(); code != CodeBadOrder {
+	if code := w.secretOrder(large+"x", 1, nil)(); code != client.CodeBadOrder {
 		t.Errorf("one byte too many, from a client that does not check: %s, want CodeBadOrder", code)
 	}
 	// Four secrets of the largest size fill the project's quota. Replacing one of them takes no more space.
@@ -130,7 +130,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrQuota) {
+	if err := w.putSecret("KEY", "x"); !errors.Is(err, client.ErrQuota) {
 		t.Errorf("one byte too many for the project: %v, want ErrQuota", err)
 	}
 	w.wantSecret("p", "v1", `null`)
@@ -138,7 +138,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 	for i := range wire.MaxSecrets - 3 { // with the four above, this is one more than MaxSecrets
 		empty[fmt.Sprint("N", i)] = nil
 	}
-	if err := w.ownerClient().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
+	if err := w.ownerClient().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, client.ErrQuota) {
 		t.Errorf("one name too many: %v, want ErrQuota", err)
 	}
 }
@@ -154,21 +154,21 @@ func TestHostCannotChooseASecret(t *testing.T) {
 	}
 	w.setSecret("second")
 	for _, attack := range []struct {
-		deliver func() Code
-		want    Code
+		deliver func() client.Code
+		want    client.Code
 	}{
-		{first, CodeDuplicate},
-		{held, CodeStaleSequence},
-		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Value = []byte("changed") }), CodeBadSignature},
-		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Name = "OTHER" }), CodeBadSignature},
-		{w.secretOrder("x", 1, func(m *wire.OrderMessage) { m.After = 3 }), CodeBadSignature},
+		{first, client.CodeDuplicate},
+		{held, client.CodeStaleSequence},
+		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Value = []byte("changed") }), client.CodeBadSignature},
+		{w.secretOrder("x", 3, func(m *wire.OrderMessage) { m.Secrets[0].Name = "OTHER" }), client.CodeBadSignature},
+		{w.secretOrder("x", 1, func(m *wire.OrderMessage) { m.After = 3 }), client.CodeBadSignature},
 	} {
 		if code := attack.deliver(); code != attack.want {
 			t.Errorf("replayed, delayed or altered order: got %q, want %s", code, attack.want)
 		}
 	}
 	otherOwner := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	if err := w.ownerClient().PutSecrets(t.Context(), otherOwner, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, ErrProjectNotFound) {
+	if err := w.ownerClient().PutSecrets(t.Context(), otherOwner, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, client.ErrProjectNotFound) {
 		t.Errorf("another owner: %v, want ErrProjectNotFound", err)
 	}
 	w.wantSecret("p", "v1", `"second"`)
@@ -176,7 +176,7 @@ func TestHostCannotChooseASecret(t *testing.T) {
 	held = w.secretOrder("from the life before", 3, nil)
 	must(w.ownerClient().Delete(t.Context(), w.owner, "p"))
 	w.deploy("p", "v1", 2)
-	if code := held(); code != CodeStaleSequence {
+	if code := held(); code != client.CodeStaleSequence {
 		t.Errorf("an order from before the deletion: %q, want CodeStaleSequence", code)
 	}
 	w.wantSecret("p", "v1", `null`)
@@ -192,14 +192,14 @@ func TestSecretCannotBeRolledBack(t *testing.T) {
 	w.host.Close()
 	w.cfg.Files = old
 	w.startHost()
-	expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "secret", "KEY")
+	expectRefusal(t, w.client("p", "v1"), client.CodeStorageRolledBack, "secret", "KEY")
 }
 
 // Every host sees a changed secret at once. That includes writing functions, which start optimistically on cached state.
 func TestSecretChangesOnEveryHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		s.partitionHosts()
 		for i, function := range []string{"secret", "secret", "secretAndAdd", "secretAndAdd", "secretAndAdd", "secretAndAdd"} {
 			s.hosts[i%3].setSecret(fmt.Sprint(i))
@@ -218,7 +218,7 @@ func TestSecretsNeedDataAndNewCode(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t)
 	withoutData := func(sequence uint64) error {
-		_, err := w.ownerClient().DeployWith(t.Context(), w.owner, "p", []byte("v1"), sequence, Settings{Data: DataNone})
+		_, err := w.ownerClient().DeployWith(t.Context(), w.owner, "p", []byte("v1"), sequence, client.Settings{Data: client.DataNone})
 		return err
 	}
 	if err := withoutData(1); err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
@@ -17,8 +18,8 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		time.Sleep(2 * site.Pulse) // until they know each other
-		key := make([]byte, CallerKeySize)
-		c := s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+		key := make([]byte, client.CallerKeySize)
+		c := s.deployNext("p", "v1", client.Settings{Callers: []client.Caller{{Name: "a", Key: client.HashCallerKey(key), AtOnce: 1}}})
 		c.Target.Key = key
 		invocation := wire.NewInvocation()
 		var began atomic.Int64
@@ -34,7 +35,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 				if err == nil {
 					_, err = opener.OpenReply(reply)
 				}
-				if err != nil && !errors.Is(err, ErrRate) {
+				if err != nil && !errors.Is(err, client.ErrRate) {
 					t.Errorf("concurrent call: %v, want success or ErrRate", err)
 				}
 			})
@@ -99,7 +100,7 @@ func TestFailedLoadHidesNoProject(t *testing.T) {
 	c := s.clientAt(1, "p", "v2")
 	s.runner.fail.Store(true)
 	for range 2 {
-		if _, err := c.Call(t.Context(), "version", args()); err == nil || errors.Is(err, ErrProjectNotFound) {
+		if _, err := c.Call(t.Context(), "version", args()); err == nil || errors.Is(err, client.ErrProjectNotFound) {
 			t.Fatalf("call while the code does not load: %v, want an error other than ErrProjectNotFound", err)
 		}
 	}

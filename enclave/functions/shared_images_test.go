@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
@@ -133,7 +134,7 @@ func TestRoundTripsOfAColdCall(t *testing.T) {
 		table, by := &observedTable{Table: new(persisttest.Table)}, new(requestCounter)
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
+			c.Table, c.Registers = table, func(id client.ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
 		})
 		s.partitionHosts()
 		c := s.clientAt(0, "p", "v1")
@@ -251,9 +252,9 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 			t.Errorf("%s: %d evaluations and %d images, want %d and %d", name, e, i, evaluations, images)
 		}
 	}
-	o.deployNext("0", Settings{})
+	o.deployNext("0", client.Settings{})
 	old := o.readImage()
-	o.deployNext("1", Settings{})
+	o.deployNext("1", client.Settings{})
 	restart("as it was", 0, 1)
 	raw := o.readImage()
 	changed := slices.Clone(raw)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -18,14 +19,14 @@ import (
 // clusterRegisters holds the rollback registers of a site, and counts their swaps.
 type clusterRegisters struct {
 	mu        sync.Mutex
-	all       map[ProjectID]*persisttest.Register
-	swaps     map[ProjectID]int
+	all       map[client.ProjectID]*persisttest.Register
+	swaps     map[client.ProjectID]int
 	swapDelay atomic.Int64 // the duration of each swap in nanoseconds; heartbeats read it concurrently
 }
 
 type countedRegister struct {
 	*persisttest.Register
-	id ProjectID
+	id client.ProjectID
 	of *clusterRegisters
 }
 
@@ -41,7 +42,7 @@ func (r countedRegister) HowToAccept(state [32]byte) string {
 	return fmt.Sprintf("ask for state %x of %s", state, r.id)
 }
 
-func (c *clusterRegisters) registerFor(id ProjectID) persist.Register {
+func (c *clusterRegisters) registerFor(id client.ProjectID) persist.Register {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.all[id] == nil {
@@ -66,14 +67,14 @@ func (c *clusterRegisters) takeSwapCounts() (common, others int) {
 }
 
 // isRemoved reports whether a project's own register was removed.
-func (c *clusterRegisters) isRemoved(t *testing.T, id ProjectID) bool {
+func (c *clusterRegisters) isRemoved(t *testing.T, id client.ProjectID) bool {
 	t.Helper()
 	_, _, err := c.registerFor(id).Read(t.Context())
 	return errors.Is(err, persist.ErrRemoved)
 }
 
 func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*testSite, *clusterRegisters) {
-	c := &clusterRegisters{all: map[ProjectID]*persisttest.Register{}, swaps: map[ProjectID]int{}}
+	c := &clusterRegisters{all: map[client.ProjectID]*persisttest.Register{}, swaps: map[client.ProjectID]int{}}
 	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.registerFor }}, change...)...), c
 }
 
@@ -82,10 +83,10 @@ func TestProjectsShareARegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
 		const projects, rounds = 20, 10
-		var clients []*Client
+		var clients []*client.Client
 		for i := range projects {
 			name := fmt.Sprint("p", i)
-			s.deployNext(name, "v1", Settings{})
+			s.deployNext(name, "v1", client.Settings{})
 			c := s.balancedClient(name, "v1")
 			c.Target.Registered = true
 			mustCall(t, c, "add", "count")
@@ -119,7 +120,7 @@ func TestProjectsShareARegister(t *testing.T) {
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
 		lone := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
 		lone.startHost()
-		if _, err := lone.client("p0", "v1").Deploy(t.Context(), s.owner, "p0", []byte("v1"), 9); !errors.Is(err, ErrElsewhere) {
+		if _, err := lone.client("p0", "v1").Deploy(t.Context(), s.owner, "p0", []byte("v1"), 9); !errors.Is(err, client.ErrElsewhere) {
 			t.Errorf("deploy on a host outside the site: %v, want ErrElsewhere", err)
 		}
 	})
@@ -130,7 +131,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
 		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = table })
-		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
+		c, other := s.deployNext("p", "v1", client.Settings{}), s.deployNext("q", "v1", client.Settings{})
 		mustCall(t, c, "put", "balance", "100")
 		mustCall(t, other, "put", "k", "v")
 		old := table.Clone()
@@ -153,7 +154,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 			host, err := New(t.Context(), cfg)
 			if err == nil {
 				w := &testHost{t: t, cfg: cfg, host: host, runner: s.runner, owner: s.owner, target: s.target}
-				expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+				expectRefusal(t, w.client("p", "v1"), client.CodeStorageRolledBack, "get", "balance")
 				mustCall(t, w.client("q", "v1"), "echo")
 				ran++ // the call to q, which was not rolled back
 				err = host.Close()
@@ -178,7 +179,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 		shown.PutBack(store, old)
 		s.cfg.Table, s.cfg.Files = shown, persisttest.NewFiles()
 		w := s.addHost()
-		got := expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+		got := expectRefusal(t, w.client("p", "v1"), client.CodeStorageRolledBack, "get", "balance")
 		var state []byte
 		var register string
 		for at := range got.Message {
@@ -186,7 +187,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 				break
 			}
 		}
-		named, err := ParseProjectID(register)
+		named, err := client.ParseProjectID(register)
 		if err != nil || named == s.projectID("p") || len(state) != 32 {
 			t.Fatalf("the refusal does not name a state and a new register to accept it in: %s", got.Message)
 		}
@@ -203,7 +204,7 @@ func TestRollbackOfProjectOrHostStoreIsDetected(t *testing.T) {
 func TestHostWithoutRegistersStopsNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		mustCall(t, c, "add", "count")
 
 		cfg := s.cfg

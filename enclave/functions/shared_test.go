@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -18,7 +19,7 @@ import (
 func TestEveryHostServesAProject(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deployNext("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", client.Settings{})
 	key := mustCall(t, c, "key")
 	for i := range 6 {
 		mustCall(t, c, "add", "count")
@@ -29,12 +30,12 @@ func TestEveryHostServesAProject(t *testing.T) {
 			t.Fatal("hosts give functions different keys")
 		}
 	}
-	next := s.deployNext("p", "v2", Settings{})
+	next := s.deployNext("p", "v2", client.Settings{})
 	for range 3 {
 		if got := mustCall(t, next, "version"); got != `"v2"` {
 			t.Errorf(`version = %s, want "v2"`, got)
 		}
-		expectRefusal(t, c, CodeHashMismatch, "version")
+		expectRefusal(t, c, client.CodeHashMismatch, "version")
 	}
 	s.addHost()
 	for range 4 {
@@ -51,7 +52,7 @@ func TestEveryHostServesAProject(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 4 {
-		expectRefusal(t, next, CodeProjectNotFound, "version")
+		expectRefusal(t, next, client.CodeProjectNotFound, "version")
 	}
 }
 
@@ -59,9 +60,9 @@ func TestEveryHostServesAProject(t *testing.T) {
 func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deployNext("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", client.Settings{})
 	for i := range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[i].host.currentSession(), "add", args("count"))
+		sealed, opener, err := client.SealCall(c.Target, s.hosts[i].host.currentSession(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -73,7 +74,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 			}
 			if _, err := opener.OpenReply(reply); err == nil {
 				ran++
-			} else if !errors.Is(err, ErrDuplicate) {
+			} else if !errors.Is(err, client.ErrDuplicate) {
 				t.Errorf("delivered again: %v, want ErrDuplicate", err)
 			}
 		}
@@ -86,7 +87,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	}
 
 	// No other host knows which calls a crashed host has run, so they refuse its session.
-	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.currentSession(), "add", args("count"))
+	sealed, opener, err := client.SealCall(c.Target, s.hosts[2].host.currentSession(), "add", args("count"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +96,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := opener.OpenReply(reply); !errors.Is(err, ErrStaleSession) {
+	if _, err := opener.OpenReply(reply); !errors.Is(err, client.ErrStaleSession) {
 		t.Errorf("the session of a host that is gone: %v, want ErrStaleSession", err)
 	}
 	mustCall(t, c, "add", "count") // the client gets a new session
@@ -105,7 +106,7 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 func TestHostsChangeTheSameData(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 4)
-	s.deployNext("p", "v1", Settings{})
+	s.deployNext("p", "v1", client.Settings{})
 	const clients, calls = 8, 5
 	var all sync.WaitGroup
 	for range clients {
@@ -129,14 +130,14 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		time.Sleep(2 * site.Pulse) // until they know each other
-		key := make([]byte, CallerKeySize)
-		c := s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), PerMinute: 6, AtOnce: 2}}})
+		key := make([]byte, client.CallerKeySize)
+		c := s.deployNext("p", "v1", client.Settings{Callers: []client.Caller{{Name: "a", Key: client.HashCallerKey(key), PerMinute: 6, AtOnce: 2}}})
 		c.Target.Key = key
 		for range 6 {
 			mustCall(t, c, "echo")
 		}
 		for range 3 {
-			expectRefusal(t, c, CodeRate, "echo")
+			expectRefusal(t, c, client.CodeRate, "echo")
 		}
 		time.Sleep(time.Minute)
 		var waiting sync.WaitGroup
@@ -145,7 +146,7 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 			<-s.runner.paused
 		}
 		for range 3 {
-			expectRefusal(t, c, CodeRate, "echo")
+			expectRefusal(t, c, client.CodeRate, "echo")
 		}
 		s.runner.resume <- struct{}{}
 		s.runner.resume <- struct{}{}
@@ -159,7 +160,7 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 func TestSchedulesOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 4)
-		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
+		c := s.deployNext("p", "v1", client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
 		time.Sleep(10*time.Minute + 10*time.Second)
 		if got := mustCall(t, c, "get", "count"); got != `"xxxxxxxxxx"` {
 			t.Errorf("after ten minutes: %s, want 10 runs", got)
@@ -176,7 +177,7 @@ func TestSchedulesOnSeveralHosts(t *testing.T) {
 func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		for range 4 {
 			id, err := c.Start(t.Context(), "add", args("count"))
 			if err != nil {
@@ -193,7 +194,7 @@ func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 		}
 		<-s.runner.paused
 		s.killHost(s.ownerIndex("p"))
-		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrPending) {
+		if _, err := c.Result(t.Context(), id); !errors.Is(err, client.ErrPending) {
 			t.Errorf("Result after the running host crashed: %v, want ErrPending", err)
 		}
 		<-s.runner.paused // another host has started the call
@@ -265,10 +266,10 @@ func checkRoundTripsOfCall(t *testing.T, as func(*requestCounter) persist.Table)
 		by := &requestCounter{Table: new(persisttest.Table)}
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Table, c.Registers = as(by), func(id ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
+			c.Table, c.Registers = as(by), func(id client.ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
 		})
 		synctest.Wait() // until the hosts have greeted each other, and agree on the owner
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		for range 4 {
 			mustCall(t, c, "add", "count")
 		}

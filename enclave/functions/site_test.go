@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -26,10 +27,10 @@ func newSite(t testing.TB, hosts int, change ...func(*Config)) *testSite {
 	t.Helper()
 	s := &testSite{cut: map[string]bool{}}
 	var mu sync.Mutex
-	registers := map[ProjectID]persist.Register{}
+	registers := map[client.ProjectID]persist.Register{}
 	s.testHost = newLocalTestHost(t, append([]func(*Config){func(c *Config) {
 		c.NoFreshnessUnsafe, c.Table, c.Peers, c.Address = false, new(persisttest.Table), peerTransport{s}, "http://host-0"
-		c.Registers = func(id ProjectID) persist.Register {
+		c.Registers = func(id client.ProjectID) persist.Register {
 			mu.Lock()
 			defer mu.Unlock()
 			if registers[id] == nil {
@@ -120,18 +121,18 @@ func (p peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // balancedClient returns a client that goes through the load balancer.
-func (s *testSite) balancedClient(project, code string) *Client {
+func (s *testSite) balancedClient(project, code string) *client.Client {
 	c := s.client(project, code)
 	c.HTTP = &http.Client{Transport: s}
 	return c
 }
 
 // deployNext deploys code under the project's next sequence number, and returns a load-balanced client of it.
-func (s *testSite) deployNext(project, code string, settings Settings) *Client {
+func (s *testSite) deployNext(project, code string, settings client.Settings) *client.Client {
 	s.t.Helper()
 	c := s.balancedClient(project, code)
 	d, err := c.DeployWith(s.t.Context(), s.owner, project, []byte(code), 1, settings)
-	if errors.Is(err, ErrStaleSequence) {
+	if errors.Is(err, client.ErrStaleSequence) {
 		_, err = c.DeployWith(s.t.Context(), s.owner, project, []byte(code), d.Sequence+1, settings)
 	}
 	if err != nil {
@@ -141,7 +142,7 @@ func (s *testSite) deployNext(project, code string, settings Settings) *Client {
 }
 
 // clientAt returns a client of one host.
-func (s *testSite) clientAt(host int, project, code string) *Client {
+func (s *testSite) clientAt(host int, project, code string) *client.Client {
 	return s.hosts[host].client(project, code)
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -44,12 +45,12 @@ func TestStartAmongDistantSchedulesIsCheap(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) {
 			c.Table, c.MaxProjects = table, 1<<20
 			registers := c.Registers
-			c.Registers = func(id ProjectID) persist.Register {
+			c.Registers = func(id client.ProjectID) persist.Register {
 				return readCountingRegister{registers(id).(*persisttest.Register), &reads}
 			}
 		})
 		for i := range projects {
-			s.deployNext(fmt.Sprint("p", i), "v1", Settings{Schedules: []Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
+			s.deployNext(fmt.Sprint("p", i), "v1", client.Settings{Schedules: []client.Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
 			synctest.Wait()
 		}
 		if err := s.firstHost().Close(); err != nil {
@@ -111,7 +112,7 @@ func TestNewJobOvertakesResumedProjects(t *testing.T) {
 		const projects = 2000
 		table := &slowLookupTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
-		c := s.deployNext("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", client.Settings{})
 		table.slow.Store(true)
 		ids := make([]wire.ProjectID, projects) // they have no entries, so the worker must look at each
 		for i := range ids {

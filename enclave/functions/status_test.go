@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
@@ -34,9 +35,9 @@ func TestStatusHidesDetailsOfProjects(t *testing.T) {
 		var key [32]byte
 		copy(key[:], "the key of somebody who calls it")
 		c := w.client("payroll", "v1")
-		_, err := c.DeployWith(t.Context(), w.owner, "payroll", []byte("v1"), 1, Settings{
-			Fetch: []string{"https://bank.example"}, Callers: []Caller{{Name: "alice", Key: HashCallerKey(key[:])}},
-			Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("bonus")}},
+		_, err := c.DeployWith(t.Context(), w.owner, "payroll", []byte("v1"), 1, client.Settings{
+			Fetch: []string{"https://bank.example"}, Callers: []client.Caller{{Name: "alice", Key: client.HashCallerKey(key[:])}},
+			Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: args("bonus")}},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -112,13 +113,13 @@ func TestStatusOfCalls(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		expectRefusal(t, w.client("p", "v2"), CodeHashMismatch, "echo")
+		expectRefusal(t, w.client("p", "v2"), client.CodeHashMismatch, "echo")
 		s = w.readStatus()
 		want := map[string]int{"answered": 2, "code_hash_mismatch": 1}
 		if !maps.Equal(s.Calls.Outcomes, want) || s.Calls.Most != 1024 || len(s.Calls.Longest) != 0 {
 			t.Errorf("calls after all have ended = %+v, want the outcomes %v, Most 1024 and none running", s.Calls, want)
 		}
-		if p := s.Projects[0]; p.Calls != 3 || p.Refused != 1 || p.Refusal != CodeHashMismatch || p.RefusedAt.IsZero() {
+		if p := s.Projects[0]; p.Calls != 3 || p.Refused != 1 || p.Refusal != client.CodeHashMismatch || p.RefusedAt.IsZero() {
 			t.Errorf("the project: %+v, want 3 calls, of which 1 was refused for its code hash", p)
 		}
 		time.Sleep(status.Period)
@@ -181,11 +182,11 @@ func TestStatusIsBounded(t *testing.T) {
 		t.Errorf("filter by an unused prefix: %+v, want no projects", s.Projects)
 	}
 	for _, wrong := range []string{"0A", "x", "%", strings.Repeat("0", 65)} {
-		if _, err := w.host.Status(t.Context(), wrong); !errors.Is(err, ErrFormat) {
+		if _, err := w.host.Status(t.Context(), wrong); !errors.Is(err, client.ErrFormat) {
 			t.Errorf("invalid prefix %q: %v, want ErrFormat", wrong, err)
 		}
 	}
-	if _, err := w.host.Status(t.Context(), make([]string, MostStatus+1)...); !errors.Is(err, ErrTooLarge) {
+	if _, err := w.host.Status(t.Context(), make([]string, MostStatus+1)...); !errors.Is(err, client.ErrTooLarge) {
 		t.Errorf("too many prefixes: %v, want ErrTooLarge", err)
 	}
 }
@@ -194,7 +195,7 @@ func TestStatusIsBounded(t *testing.T) {
 func TestStatusOfSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		time.Sleep(3 * site.Pulse)
 		if got := s.readStatus().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
 			t.Errorf("peers = %+v, want host-1 and host-2, both alive", got)

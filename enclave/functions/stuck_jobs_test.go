@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
@@ -17,12 +18,12 @@ import (
 )
 
 // fillWithSmallEntries stores the large entry "old", and then small entries until the project is full.
-func fillWithSmallEntries(t *testing.T, c *Client) {
+func fillWithSmallEntries(t *testing.T, c *client.Client) {
 	t.Helper()
 	mustCall(t, c, "put", "old", strings.Repeat("v", 5000))
 	for i := 0; ; i++ {
 		_, err := c.Call(t.Context(), "put", args(fmt.Sprint("k", i), "v"))
-		if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeStorageFull {
+		if refusal, ok := errors.AsType[*client.CallError](err); ok && refusal.Code == client.CodeStorageFull {
 			return
 		} else if err != nil {
 			t.Fatal(err)
@@ -35,7 +36,7 @@ func TestFullProjectRunsItsSchedule(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: 15 * time.Minute, Function: "delete", Args: args("old")}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: 15 * time.Minute, Function: "delete", Args: args("old")}}})
 		synctest.Wait()
 		c := w.client("p", "v1")
 		fillWithSmallEntries(t, c)
@@ -97,7 +98,7 @@ func TestScheduleOutlivesOneSlowLoad(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var slow atomic.Bool
 				w := newLocalTestHost(t, func(c *Config) { c.Runner = slowOnceRunner{c.Runner, &slow} })
-				w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: 5 * time.Minute, Function: "add", Args: args("runs")}}})
+				w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: 5 * time.Minute, Function: "add", Args: args("runs")}}})
 				synctest.Wait()
 				slow.Store(fault)
 				w.restartLocal(t)
@@ -117,7 +118,7 @@ func TestFailingScheduleDoesNotPileUp(t *testing.T) {
 		var fail atomic.Bool // the cluster refuses the project's key, for example for a quota
 		fail.Store(true)
 		w := newLocalTestHost(t, func(c *Config) { c.Keys = failingKeys{c.Keys, &fail} })
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "key"}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "key"}}})
 		time.Sleep(time.Hour + time.Second)
 		synctest.Wait()
 		tries, waiting := w.runner.ran.Load(), w.countKeys("p", records.PrefixJob)
@@ -135,7 +136,7 @@ func TestJobsEndFarAboveTheLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "delete", Args: args("old")}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "delete", Args: args("old")}}})
 		c := w.client("p", "v1")
 		mustCall(t, c, "put", "old", strings.Repeat("v", 2*records.Reserve))
 		id := startAsyncCall(t, c, "wait")
@@ -146,7 +147,7 @@ func TestJobsEndFarAboveTheLimit(t *testing.T) {
 		w.resumeCall()
 		synctest.Wait()
 		c = w.client("p", "v1")
-		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrNoInvocation) {
+		if _, err := c.Result(t.Context(), id); !errors.Is(err, client.ErrNoInvocation) {
 			t.Errorf("the result: %v, want ErrNoInvocation", err)
 		}
 		time.Sleep(time.Hour + time.Minute)
@@ -163,7 +164,7 @@ func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			const runs = 200
 			w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
-			w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: function}}})
+			w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: function}}})
 			synctest.Wait()
 			c := w.client("p", "v1")
 			fillWithSmallEntries(t, c)
@@ -181,7 +182,7 @@ func TestPauseGrowsWhileCodeDoesNotLoad(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "echo"}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Minute, Function: "echo"}}})
 		synctest.Wait()
 		var loads atomic.Int64
 		w.cfg.Runner = loadCounter{w.runner, &loads}
@@ -212,12 +213,12 @@ func TestSchedulesOfOneFunctionAllRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("a")}, {Every: time.Hour, Function: "add", Args: args("b")}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "add", Args: args("a")}, {Every: time.Hour, Function: "add", Args: args("b")}}})
 		time.Sleep(time.Hour + time.Minute)
 		if c := w.client("p", "v1"); mustCall(t, c, "get", "a")+mustCall(t, c, "get", "b") != `"x""x"` {
 			t.Error("a schedule has not run")
 		}
-		w.deployWithSettings("v1", 2, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}})
+		w.deployWithSettings("v1", 2, client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "echo"}}})
 		synctest.Wait()
 		if n := w.countKeys("p", records.PrefixRan); n != 1 {
 			t.Errorf("the store tracks %d schedules, want only the deployed one", n)
@@ -234,7 +235,7 @@ func TestRunOfAWrongClockStopsNoSchedule(t *testing.T) {
 		w := newLocalTestHost(t, func(c *Config) {
 			c.Keys, c.Clock = failingKeys{c.Keys, &fail}, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		})
-		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "key"}}})
+		w.deployWithSettings("v1", 1, client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "key"}}})
 		synctest.Wait()
 		fail.Store(true)
 		ahead.Store(int64(1000 * time.Hour))
@@ -284,7 +285,7 @@ func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
 				}
 			}
 			_, err := w.client("p", "v1").Result(t.Context(), deadly)
-			if refusal, ok := errors.AsType[*CallError](err); runs != 6 || !ok || refusal.Code != CodeInternal {
+			if refusal, ok := errors.AsType[*client.CallError](err); runs != 6 || !ok || refusal.Code != client.CodeInternal {
 				t.Errorf("with a table: %t; %d runs, and the result: %v, want 6 runs and CodeInternal", shared, runs, err)
 			}
 		})
@@ -315,8 +316,8 @@ func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 		w.cfg.Files = failingEntries{w.cfg.Files, entryName(w.projectID("p")), &fail}
 		w.restartLocal(t)
 		fail.Store(true)
-		hourly := Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}}
-		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, hourly); OutcomeOf(err) != OutcomeUnknown {
+		hourly := client.Settings{Schedules: []client.Schedule{{Every: time.Hour, Function: "echo"}}}
+		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, hourly); client.OutcomeOf(err) != client.OutcomeUnknown {
 			t.Errorf("deploy with a failing catalog entry: %v, want an unknown outcome", err)
 		}
 		time.Sleep(10 * time.Minute)

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // A call that fetches cannot be rerun. So it must start on the newest data, not on the data from when it was admitted.
@@ -11,7 +13,7 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.partitionHosts()
-		s.deployNext("p", "v1", Settings{Fetch: []string{"https://api.example"}})
+		s.deployNext("p", "v1", client.Settings{Fetch: []string{"https://api.example"}})
 		mustCall(t, s.clientAt(0, "p", "v1"), "add", "a")
 		before := make(chan error)
 		go func() {
@@ -40,7 +42,7 @@ func TestLateWriterReportsNoRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.partitionHosts()
-		s.deployNext("p", "v1", Settings{})
+		s.deployNext("p", "v1", client.Settings{})
 		mustCall(t, s.clientAt(0, "p", "v1"), "add", "a")
 		mustCall(t, s.clientAt(0, "p", "v1"), "get", "b") // teaches the host that the function only reads
 		ended := make(chan error)
@@ -64,9 +66,9 @@ func TestReplacedCallerLimitsDoNotApply(t *testing.T) {
 		s := newSite(t, 2)
 		s.partitionHosts()
 		c := s.clientAt(0, "p", "v1")
-		c.Target.Key = make([]byte, CallerKeySize)
+		c.Target.Key = make([]byte, client.CallerKeySize)
 		for i, perMinute := range []int{1, 100} {
-			settings := Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), PerMinute: perMinute}}}
+			settings := client.Settings{Callers: []client.Caller{{Name: "a", Key: client.HashCallerKey(c.Target.Key), PerMinute: perMinute}}}
 			must(s.clientAt(1, "p", "v1").DeployWith(t.Context(), s.owner, "p", []byte("v1"), uint64(i+1), settings))
 			mustCall(t, c, "add", "a")
 		}

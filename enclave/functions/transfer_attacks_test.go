@@ -72,7 +72,7 @@ func TestOwnerPlantsNothingForCode(t *testing.T) {
 			s := withSecondSite(t, newRotatingSite(t, false), runtime)
 			code, key := wire.HashCode([]byte("v1")), make([]byte, records.KeySize)
 			receive := must(s.inspectMove())
-			for _, data := range []string{DataCode, DataSealed, DataNone} {
+			for _, data := range []string{client.DataCode, client.DataSealed, client.DataNone} {
 				if receive.Begin(t.Context(), []byte("v1"), client.Settings{Data: data}) == nil {
 					t.Fatalf("the new site accepted a move with data: %s, want a refusal", data)
 				}
@@ -110,13 +110,13 @@ func TestDataOfCodeDoesNotMove(t *testing.T) {
 				t.Error("a copy that is not frozen exported a page")
 			}
 		}
-		s.old.deployNext("p", "own", Settings{Data: DataNone})
+		s.old.deployNext("p", "own", client.Settings{Data: client.DataNone})
 		expectFreezeRefused("data: none")
-		mustCall(t, s.old.deployNext("p", "own", Settings{Data: DataCode}), "put", "k", "v")
+		mustCall(t, s.old.deployNext("p", "own", client.Settings{Data: client.DataCode}), "put", "k", "v")
 		expectFreezeRefused("data: code")
-		s.old.deployNext("p", "v1", Settings{})
-		expectFreezeRefused(HashCode([]byte("own")).String() + " has private data")
-		s.old.deployNext("p", "v1", Settings{Discards: []CodeHash{HashCode([]byte("own"))}})
+		s.old.deployNext("p", "v1", client.Settings{})
+		expectFreezeRefused(client.HashCode([]byte("own")).String() + " has private data")
+		s.old.deployNext("p", "v1", client.Settings{Discards: []client.CodeHash{client.HashCode([]byte("own"))}})
 		must(s.old.client("p", "v1").Start(t.Context(), "wait", args()))
 		s.old.awaitPausedCall()
 		expectFreezeRefused("pending asynchronous calls")
@@ -124,7 +124,7 @@ func TestDataOfCodeDoesNotMove(t *testing.T) {
 		synctest.Wait()
 		s.requireNoError(s.moveProject())
 		s.old, s.new = s.new, s.old // the project is now at the other site, so that becomes the source
-		s.old.deployNext("p", "v1", Settings{Data: DataSealed})
+		s.old.deployNext("p", "v1", client.Settings{Data: client.DataSealed})
 		expectFreezeRefused("data: sealed")
 	})
 }
@@ -194,7 +194,7 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 			}
 			s.requireNoError(s.moveProject())
 			s.checkContents(s.new, want)
-			expectRefusal(t, s.old.client("p", "v1"), CodeElsewhere, "echo")
+			expectRefusal(t, s.old.client("p", "v1"), client.CodeElsewhere, "echo")
 		})
 	}
 }
@@ -211,10 +211,10 @@ func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
 		s.old.awaitPausedCall()
 		s.requireNoError(s.moveProject())
 		s.old.resumeCall()
-		if err := <-failed; OutcomeOf(err) != OutcomeNotHappened {
+		if err := <-failed; client.OutcomeOf(err) != client.OutcomeNotHappened {
 			t.Errorf("call that overlaps the freeze: %v, want OutcomeNotHappened", err)
 		}
-		if err := s.old.putSecret("LATE", "x"); OutcomeOf(err) != OutcomeNotHappened {
+		if err := s.old.putSecret("LATE", "x"); client.OutcomeOf(err) != client.OutcomeNotHappened {
 			t.Errorf("a secret for the frozen copy: %v, want OutcomeNotHappened", err)
 		}
 	})

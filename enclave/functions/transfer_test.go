@@ -43,7 +43,7 @@ func withSecondSite(t *testing.T, old *rotatingSite, runtime string) *twoSites {
 			c.Table, c.Address = nil, ""
 		}
 		if runtime == testRuntime {
-			c.Registers = func(id ProjectID) persist.Register {
+			c.Registers = func(id client.ProjectID) persist.Register {
 				if wire.ProjectID(id) == catalog.HostsID { // a runtime has one database, so the test gives each site its register
 					id[0]++
 				}
@@ -146,7 +146,7 @@ func (s *twoSites) readContents(r *rotatingSite) (all string) {
 	s.t.Helper()
 	c := r.client("p", "v1")
 	for _, key := range []string{"a", "b", "c", "d"} {
-		all += HashCode([]byte(mustCall(s.t, c, "get", key))).String()[:8]
+		all += client.HashCode([]byte(mustCall(s.t, c, "get", key))).String()[:8]
 	}
 	return all + mustCall(s.t, c, "secret", "KEY") + mustCall(s.t, c, "key") + mustCall(s.t, c, "keyAt", "1") + mustCall(s.t, c, "codeKey")
 }
@@ -197,7 +197,7 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 		s.new.resumeCall()
 		synctest.Wait()
 		for i := range s.old.hosts {
-			expectRefusal(t, s.old.clientAt(i, "p", "v1"), CodeElsewhere, "echo")
+			expectRefusal(t, s.old.clientAt(i, "p", "v1"), client.CodeElsewhere, "echo")
 		}
 		c = s.new.client("p", "v1")
 		early.HTTP, early.Target = c.HTTP, c.Target
@@ -214,7 +214,7 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 		if c = s.new.client("p", "v1"); mustCall(t, c, "keyAt", "2") != second || mustCall(t, c, "get", "lent") != "null" {
 			t.Error("key version 2 has changed, or an entry has lost its expiry time")
 		}
-		if mustCall(t, s.new.deployNext("p", "earlier", Settings{}), "codeKey") != earlierKey {
+		if mustCall(t, s.new.deployNext("p", "earlier", client.Settings{}), "codeKey") != earlierKey {
 			t.Error("earlier code has another key")
 		}
 	})
@@ -263,7 +263,7 @@ func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 		want := s.fillProject()
 		s.moveFirstPage()
 		s.rotateAndRetire()
-		expectRefusal(t, s.new.client("p", "v1"), CodeElsewhere, "get", "a")
+		expectRefusal(t, s.new.client("p", "v1"), client.CodeElsewhere, "get", "a")
 		s.requireNoError(s.moveProject())
 		s.checkContents(s.new, want)
 		s.requireNoError(must(s.inspectMove()).Back(t.Context()))
@@ -293,7 +293,7 @@ func (s *twoSites) backUpAndRestore(r *rotatingSite) {
 	defer read.Close()
 	s.requireNoError(read.Restore(s.t.Context(), dir))
 	for _, store := range read.Stores {
-		register := r.cfg.Registers(must(ParseProjectID(strings.TrimPrefix(store.Register, "functions/store/"))))
+		register := r.cfg.Registers(must(client.ParseProjectID(strings.TrimPrefix(store.Register, "functions/store/"))))
 		n, _, err := register.Read(s.t.Context())
 		s.requireNoError(errors.Join(err, register.Swap(s.t.Context(), n+1, store.State)))
 	}
@@ -308,7 +308,7 @@ func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
 		s.moveFirstPage()
 		for _, r := range []*rotatingSite{s.old, s.new} {
 			s.backUpAndRestore(r)
-			expectRefusal(t, r.client("p", "v1"), CodeElsewhere, "get", "a")
+			expectRefusal(t, r.client("p", "v1"), client.CodeElsewhere, "get", "a")
 		}
 		s.requireNoError(s.moveProject())
 		s.checkContents(s.new, want)
@@ -326,7 +326,7 @@ func withFullProject(t *testing.T, r *rotatingSite) (s *twoSites, size int) {
 			size += step
 		}
 	}
-	expectRefusal(t, c, CodeStorageFull, "put", "b", "")
+	expectRefusal(t, c, client.CodeStorageFull, "put", "b", "")
 	return s, size
 }
 
@@ -386,10 +386,10 @@ func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 
 // The size that the owner sees for a copy is rounded, so it does not reveal the length of a password that a caller stores.
 func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
-	for _, data := range []string{DataSealed, DataProject} {
+	for _, data := range []string{client.DataSealed, client.DataProject} {
 		synctest.Test(t, func(t *testing.T) {
 			s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
-			c, sizes := s.old.deployNext("p", "v1", Settings{Data: data}), map[int64]bool{}
+			c, sizes := s.old.deployNext("p", "v1", client.Settings{Data: data}), map[int64]bool{}
 			for _, password := range []string{"short", "longer", "the longest"} {
 				mustCall(t, c, "put", "ada", password)
 				sizes[must(s.inspectMove()).Old.Bytes] = true
@@ -433,7 +433,7 @@ func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
 			t.Errorf("the newest version is %s, want 3", got)
 		}
 		s.new.rotateAndRetire()
-		c := s.new.deployNext("p", "v1", Settings{})
+		c := s.new.deployNext("p", "v1", client.Settings{})
 		fourth := mustCall(t, c, "keyAt", mustCall(t, c, "newestKey"))
 		s.new.rotateAndRetire()
 		if versions(s.new) != want || strings.Contains(want, fourth) || mustCall(t, s.new.client("p", "v1"), "keyAt", "4") != fourth {

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -60,10 +61,10 @@ func (s *stallingTable) CommitAll(ctx context.Context, all []persist.StoreCommit
 
 // callDuringCommit calls the script "second" while the commit of "first" is under way. That commit ends with the given result.
 // An optional script "before" prepares the data.
-func callDuringCommit(t *testing.T, result error, limits func(*Config), scripts map[string]script) (Result, error) {
+func callDuringCommit(t *testing.T, result error, limits func(*Config), scripts map[string]script) (client.Result, error) {
 	table := &stallingTable{Table: new(persisttest.Table)}
 	s := newSite(t, 1, limits, func(c *Config) { c.Table, c.Runner = table, scriptRunner{scripts: scripts} })
-	c := s.deployNext("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", client.Settings{})
 	if scripts["before"] != nil {
 		mustCall(t, c, "before")
 	}
@@ -114,7 +115,7 @@ func TestFullStoreShowsNoFailedCommit(t *testing.T) {
 				return string(a), errors.Join(err, h.(reacher).Reach(ctx))
 			},
 		})
-		if refusal, ok := errors.AsType[*CallError](err); !ok || refusal.Code != CodeStorageFull || len(refusal.Logs) != 1 || refusal.Logs[0].Text != "no room" {
+		if refusal, ok := errors.AsType[*client.CallError](err); !ok || refusal.Code != client.CodeStorageFull || len(refusal.Logs) != 1 || refusal.Logs[0].Text != "no room" {
 			t.Errorf(`the caller gets %#v, want CodeStorageFull with only the log line "no room"`, err)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
@@ -15,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-var storesNothing = Settings{Data: DataNone}
+var storesNothing = client.Settings{Data: client.DataNone}
 
 // balancer sends requests to its hosts in turn.
 type balancer struct {
@@ -29,7 +30,7 @@ func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // deployWithoutData deploys code that stores nothing, and returns a client of that host.
-func (w *testHost) deployWithoutData(code string, sequence uint64) (*Client, error) {
+func (w *testHost) deployWithoutData(code string, sequence uint64) (*client.Client, error) {
 	w.t.Helper()
 	c := w.client("p", code)
 	_, err := c.DeployWith(w.t.Context(), w.owner, "p", []byte(code), sequence, storesNothing)
@@ -55,8 +56,8 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 			t.Fatal("the hosts give functions different keys")
 		}
 	}
-	c.Target.Promise = DataNone
-	if refusal := expectRefusal(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
+	c.Target.Promise = client.DataNone
+	if refusal := expectRefusal(t, c, client.CodeScript, "put", "k", "v"); refusal.Name != "Error" {
 		t.Errorf("put in a project without data: %v, want an exception named Error", refusal)
 	}
 	if _, err := c.Start(t.Context(), "echo", args()); err == nil {
@@ -75,7 +76,7 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 
 	// Only the first host may switch the project to having data, because hosts would not see each other's data.
 	secondHost := hosts.hosts[1].client("p", "v2")
-	if _, err := secondHost.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrElsewhere) {
+	if _, err := secondHost.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, client.ErrElsewhere) {
 		t.Errorf("deploy with data on a second host: %v, want ErrElsewhere", err)
 	}
 	w.deploy("p", "v2", 2)
@@ -101,14 +102,14 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(project.LookAgain)
-		expectRefusal(t, old, CodeElsewhere, "key")
-		expectRefusal(t, old, CodeElsewhere, "key") // the host's cached result must refuse too
+		expectRefusal(t, old, client.CodeElsewhere, "key")
+		expectRefusal(t, old, client.CodeElsewhere, "key") // the host's cached result must refuse too
 		if err := o.host.Close(); err != nil {
 			t.Fatal(err)
 		}
 		o = w.startOtherHost(files)
-		expectRefusal(t, o.client("p", "v1"), CodeElsewhere, "key")
-		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, ErrStaleSequence) {
+		expectRefusal(t, o.client("p", "v1"), client.CodeElsewhere, "key")
+		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, client.ErrStaleSequence) {
 			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
 		next, err := o.deployWithoutData("v2", 2)
@@ -121,7 +122,7 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		// When the first host deploys the project with data, the other hosts stop serving it.
 		w.deploy("p", "v2", 3)
 		time.Sleep(project.LookAgain)
-		expectRefusal(t, next, CodeElsewhere, "key")
+		expectRefusal(t, next, client.CodeElsewhere, "key")
 	})
 }
 
@@ -131,14 +132,14 @@ func TestForeignSessions(t *testing.T) {
 	t.Parallel()
 	w := newLocalTestHost(t, withRegisters)
 	o := w.startOtherHost(persisttest.NewFiles())
-	for name, s := range map[string]Settings{"fetches": {Data: DataNone, Fetch: []string{"https://example.org"}}, "quiet": storesNothing} {
+	for name, s := range map[string]client.Settings{"fetches": {Data: client.DataNone, Fetch: []string{"https://example.org"}}, "quiet": storesNothing} {
 		for _, host := range []*testHost{w, o} {
 			if _, err := host.client(name, "v1").DeployWith(t.Context(), w.owner, name, []byte("v1"), 1, s); err != nil {
 				t.Fatal(err)
 			}
 		}
 		c := w.client(name, "v1")
-		sealed, opener, err := SealCall(c.Target, w.host.currentSession(), "echo", args())
+		sealed, opener, err := client.SealCall(c.Target, w.host.currentSession(), "echo", args())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,18 +151,18 @@ func TestForeignSessions(t *testing.T) {
 			_, err = opener.OpenReply(reply)
 			return err
 		}
-		if err := answer(o); errors.Is(err, ErrStaleSession) != (name == "fetches") {
+		if err := answer(o); errors.Is(err, client.ErrStaleSession) != (name == "fetches") {
 			t.Errorf("%s, at another host: %v, want ErrStaleSession only if the project can fetch", name, err)
 		}
 		if err := answer(w); err != nil {
 			t.Errorf("%s, on the session's host: %v", name, err)
 		}
-		if err := answer(w); !errors.Is(err, ErrDuplicate) {
+		if err := answer(w); !errors.Is(err, client.ErrDuplicate) {
 			t.Errorf("%s, again: %v, want ErrDuplicate", name, err)
 		}
 	}
 	invented := wire.CallMessage{Session: wire.Session(wire.NewInvocation()), Invocation: wire.NewInvocation(), Args: args()}
-	if err := o.deliverCall(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, ErrStaleSession) {
+	if err := o.deliverCall(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, client.ErrStaleSession) {
 		t.Errorf("a session that no host has given: %v, want ErrStaleSession", err)
 	}
 }
@@ -182,11 +183,11 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, ErrStaleSequence) {
+		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, client.ErrStaleSequence) {
 			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
 		time.Sleep(project.LookAgain)
-		expectRefusal(t, secondHost, CodeElsewhere, "key")
+		expectRefusal(t, secondHost, client.CodeElsewhere, "key")
 		if _, err := secondHost.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
@@ -214,7 +215,7 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		network.down.Store(true)
 		mustCall(t, old, "key")
 		time.Sleep(project.LookAgain)
-		expectRefusal(t, old, CodeBusy, "key")
+		expectRefusal(t, old, client.CodeBusy, "key")
 		network.down.Store(false)
 		time.Sleep(site.Pulse)
 		mustCall(t, old, "key")
@@ -225,12 +226,12 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 		}
 		for range 3 {
 			time.Sleep(project.LookAgain)
-			expectRefusal(t, old, CodeBusy, "key")
-			expectRefusal(t, old, CodeBusy, "key") // the host's cached result must refuse too
+			expectRefusal(t, old, client.CodeBusy, "key")
+			expectRefusal(t, old, client.CodeBusy, "key") // the host's cached result must refuse too
 		}
 		network.down.Store(false)
 		time.Sleep(site.Pulse)
-		expectRefusal(t, old, CodeElsewhere, "key")
+		expectRefusal(t, old, client.CodeElsewhere, "key")
 	})
 }
 
@@ -241,14 +242,14 @@ func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 		network := new(unreliableTable)
 		w := newLocalTestHost(t, withRegisters, cutOffBy(network))
 		c := w.client("p", "v1")
-		if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{Data: DataNone, Logs: LogsOwner}); err != nil {
+		if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, client.Settings{Data: client.DataNone, Logs: client.LogsOwner}); err != nil {
 			t.Fatal(err)
 		}
 		c.Target.TellOwner = true
 		network.down.Store(true)
 		mustCall(t, c, "echo")
 		time.Sleep(project.LookAgain)
-		expectRefusal(t, c, CodeBusy, "echo")
+		expectRefusal(t, c, client.CodeBusy, "echo")
 		network.down.Store(false)
 		time.Sleep(site.Pulse)
 		mustCall(t, c, "echo")
@@ -271,11 +272,11 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 		other = w.startOtherHost(persisttest.NewFiles())
 		return handlerTransport{other.host.Handler()}.RoundTrip(r)
 	})}
-	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("with a hole"), 1, storesNothing); !errors.Is(err, ErrElsewhere) {
+	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("with a hole"), 1, storesNothing); !errors.Is(err, client.ErrElsewhere) {
 		t.Fatalf("deliver the withheld deployment to another host: %v, want ErrElsewhere", err)
 	}
 	_, err := other.client("p", "with a hole").Call(t.Context(), "key", args())
-	if _, refused := errors.AsType[*CallError](err); !refused {
+	if _, refused := errors.AsType[*client.CallError](err); !refused {
 		t.Errorf("ask the withheld code for the project key: %v, want a refusal", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/bundle"
 )
 
@@ -85,27 +86,27 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 	} };`)
 	ctx := t.Context()
 	w := newTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
-	must(w.client("p", code).DeployWith(ctx, w.owner, "p", []byte(code), 1, Settings{Logs: LogsOwner}))
+	must(w.client("p", code).DeployWith(ctx, w.owner, "p", []byte(code), 1, client.Settings{Logs: client.LogsOwner}))
 	request := func(path string) []byte {
 		return fmt.Appendf(nil, `[{"worker":1,"method":"GET","url":"http://localhost%s"}]`, path)
 	}
-	wantNoDiagnostics := func(name, path string, result Result, err error) {
+	wantNoDiagnostics := func(name, path string, result client.Result, err error) {
 		t.Helper()
-		refused, threw := errors.AsType[*CallError](err)
+		refused, threw := errors.AsType[*client.CallError](err)
 		if threw != (path == "/throw") || (!threw && err != nil) {
 			t.Fatalf("%s %s: unexpected outcome: %v", name, path, err)
 		}
 		if len(result.Logs) > 0 {
 			t.Errorf("%s %s: the caller reads the log %v", name, path, result.Logs)
 		}
-		if threw && (refused.Code != CodeScript || len(refused.Logs) > 0 || refused.Stack != "" || strings.Contains(err.Error(), apiKey)) {
+		if threw && (refused.Code != client.CodeScript || len(refused.Logs) > 0 || refused.Stack != "" || strings.Contains(err.Error(), apiKey)) {
 			t.Errorf("%s %s: the caller reads %+v, want only a script error", name, path, *refused)
 		}
 	}
-	awaitResult := func(c *Client, id Invocation) (Result, error) {
+	awaitResult := func(c *client.Client, id client.Invocation) (client.Result, error) {
 		for {
 			result, err := c.Result(ctx, id)
-			if !errors.Is(err, ErrPending) {
+			if !errors.Is(err, client.ErrPending) {
 				return result, err
 			}
 			runtime.Gosched()

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/integration/internal/browsertest"
 	"github.com/claviger/claviger/integration/internal/shelltest"
@@ -232,7 +233,7 @@ func hostileHost(w http.ResponseWriter, _ *http.Request) {
 		Now: time.Now(), Reason: "reason " + hostileMarkup + long, Missing: "missing " + hostileMarkup, Release: long, Address: "javascript:alert(1)",
 		Calls: functions.CallStatus{Outcomes: map[string]int{"outcome " + hostileMarkup: 3}, Longest: []functions.RunningCall{{Project: long, Function: "function " + hostileMarkup, Millis: 1e9}}},
 		Projects: []functions.ProjectStatus{
-			{ID: "id " + hostileMarkup, Calls: 3, Refused: 3, Refusal: functions.Code("refusal " + hostileMarkup), RefusedAt: time.Now()}, {ID: "constructor"}, {ID: "__proto__"},
+			{ID: "id " + hostileMarkup, Calls: 3, Refused: 3, Refusal: client.Code("refusal " + hostileMarkup), RefusedAt: time.Now()}, {ID: "constructor"}, {ID: "__proto__"},
 		},
 	})
 }

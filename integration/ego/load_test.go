@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
-	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -67,7 +67,7 @@ func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.Publ
 		return api.PublicKeyReply{}, err
 	}
 	defer c.Close()
-	return c.PublicKey(ctx, functions.KeyRequest(runtimeImage.Constraint()))
+	return c.PublicKey(ctx, fnclient.KeyRequest(runtimeImage.Constraint()))
 }
 
 // requestKeyAsApp requests a key from a new simulated machine.
@@ -95,12 +95,12 @@ func (s *site) requestKeyAsApp(ctx context.Context, i int) error {
 // deployAndCallProject deploys code as a new owner and calls it.
 func (s *site) deployAndCallProject(ctx context.Context, runtime api.PublicKeyReply, i int) error {
 	owner := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i)}, ed25519.SeedSize))
-	id, err := functions.ProjectIDOf(owner.Public().(ed25519.PublicKey), "crowd")
+	id, err := fnclient.ProjectIDOf(owner.Public().(ed25519.PublicKey), "crowd")
 	if err != nil {
 		return err
 	}
-	c := functions.Client{Endpoint: "http://" + s.addressAt(301), Target: functions.Target{
-		RuntimeKey: runtime.PublicKey, Runtime: runtime.Constraint, Project: id, Code: functions.HashCode([]byte(storingFunction)),
+	c := fnclient.Client{Endpoint: "http://" + s.addressAt(301), Target: fnclient.Target{
+		RuntimeKey: runtime.PublicKey, Runtime: runtime.Constraint, Project: id, Code: fnclient.HashCode([]byte(storingFunction)),
 	}}
 	if _, err := c.Deploy(ctx, owner, "crowd", []byte(storingFunction), 1); err != nil {
 		return fmt.Errorf("project %d: %w", i, err)

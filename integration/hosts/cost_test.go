@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/integration/internal/benchtest"
 )
 
@@ -41,17 +41,17 @@ func (s *functionSite) measureCost(t testing.TB, hosts int, name, function strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	var clients []*functions.Client
+	var clients []*client.Client
 	for i := range projects {
 		project := fmt.Sprintf("cost-%d", i)
-		c := &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Target: s.projectTarget(t, owner, project)}
-		if _, err := c.DeployWith(t.Context(), owner, project, []byte(callsLedger), 1, functions.Settings{}); err != nil {
+		c := &client.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Target: s.projectTarget(t, owner, project)}
+		if _, err := c.DeployWith(t.Context(), owner, project, []byte(callsLedger), 1, client.Settings{}); err != nil {
 			t.Fatal(err)
 		}
 		clients = append(clients, c)
 	}
 	args, _ := json.Marshal([]any{})
-	call := func(c *functions.Client, until time.Time, done *atomic.Int64) {
+	call := func(c *client.Client, until time.Time, done *atomic.Int64) {
 		for time.Now().Before(until) {
 			if _, err := c.Call(context.Background(), function, args); err != nil {
 				t.Error(err)

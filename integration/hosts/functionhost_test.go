@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -66,7 +67,7 @@ func runFunctionHost(ctx context.Context, o *hostConfig) error {
 	host, err := functions.New(ctx, functions.Config{
 		Keys: keys, Runtime: keys.Constraint(), Runner: functions.NewRunner(e), OpenToAnyOwner: true,
 		Files: persisttest.NewFiles(), Table: table, Address: address, Clock: clock,
-		Registers: func(id functions.ProjectID) persist.Register {
+		Registers: func(id fnclient.ProjectID) persist.Register {
 			r, err := keys.Register("functions/store/" + id.String())
 			if err != nil {
 				panic(err)

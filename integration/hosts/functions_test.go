@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
@@ -191,14 +191,14 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	target := site.projectTarget(t, owner, "ledger")
-	caller := func() *functions.Client {
-		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target}
+	caller := func() *fnclient.Client {
+		return &fnclient.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target}
 	}
 	begin := time.Now()
 	retryUntilSuccess(t, func() error {
-		settings := functions.Settings{Schedules: []functions.Schedule{{Cron: "* * * * *", Function: "tick"}}}
+		settings := fnclient.Settings{Schedules: []fnclient.Schedule{{Cron: "* * * * *", Function: "tick"}}}
 		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, settings)
-		if errors.Is(err, functions.ErrStaleSequence) { // the host was killed after it had deployed
+		if errors.Is(err, fnclient.ErrStaleSequence) { // the host was killed after it had deployed
 			return nil
 		}
 		return err
@@ -221,7 +221,7 @@ func TestFunctionHostsAreKilled(t *testing.T) {
 	calls.checkSchedule(t, caller(), begin)
 	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: outcomes %v, the longest wait %v; violations: %d\n    %s",
 		*hosts, wrongClocks(*hosts), kills, failovers, calls.outcomes, calls.longest.Round(time.Millisecond), calls.violations, calls.formatErrors())
-	if strings.Contains(calls.formatErrors(), string(functions.CodeStorageRolledBack)) {
+	if strings.Contains(calls.formatErrors(), string(fnclient.CodeStorageRolledBack)) {
 		t.Error("callers got a rollback error, although the failover lost no data")
 	}
 	if calls.done < 20 {
@@ -247,22 +247,22 @@ func (b *balancer) countHosts() int {
 	return len(b.hosts)
 }
 
-func (s *functionSite) projectTarget(t testing.TB, owner ed25519.PrivateKey, project string) functions.Target {
+func (s *functionSite) projectTarget(t testing.TB, owner ed25519.PrivateKey, project string) fnclient.Target {
 	t.Helper()
 	c, err := client.New(client.Config{ClusterID: s.cluster.File().ClusterID, Endpoints: s.cluster.File().Endpoints, Root: s.world.Root()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	key, err := c.PublicKey(t.Context(), functions.KeyRequest(sim.App(functionsImage).Constraint()))
+	key, err := c.PublicKey(t.Context(), fnclient.KeyRequest(sim.App(functionsImage).Constraint()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, err := functions.ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
+	id, err := fnclient.ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(callsLedger))}
+	return fnclient.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: fnclient.HashCode([]byte(callsLedger))}
 }
 
 // keepAlive runs a host until ctx ends, and restarts it when it exits. With killRandomly, it also kills the host at random times.
@@ -321,7 +321,7 @@ type callRecorder struct {
 	done, failed, violations int
 	longest                  time.Duration
 	errors                   map[string]int
-	outcomes                 map[functions.Outcome]int
+	outcomes                 map[fnclient.Outcome]int
 }
 
 // callTiming says when a call ran, and with which error it ended.
@@ -344,7 +344,7 @@ func (o outcome) isContradictedBy(times int) bool {
 
 // keepCalling calls add with increasing numbers until ctx ends. Each response names the call that ran before it. That must be the last
 // acknowledged call, or one with an unknown outcome. Such a call may run late, but only one response may name it.
-func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
+func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *fnclient.Client, caller string) {
 	unknown := map[int]bool{}
 	for n, last := 1, 0; ctx.Err() == nil; n++ {
 		args, _ := json.Marshal([]any{caller, n})
@@ -352,15 +352,15 @@ func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *functio
 		r, err := c.Call(t.Context(), "add", args)
 		took := time.Since(begin)
 		a.mu.Lock()
-		reported := functions.OutcomeOf(err)
+		reported := fnclient.OutcomeOf(err)
 		// These hosts are honest, so even their unauthenticated refusals must be true.
-		refused := err != nil && !errors.Is(err, functions.ErrUnknown)
-		o := outcome{number: n, done: reported == functions.OutcomeHappened, never: reported == functions.OutcomeNotHappened || refused}
+		refused := err != nil && !errors.Is(err, fnclient.ErrUnknown)
+		o := outcome{number: n, done: reported == fnclient.OutcomeHappened, never: reported == fnclient.OutcomeNotHappened || refused}
 		if a.calls == nil {
 			a.calls = map[string][]outcome{}
 			a.timings = map[string][]callTiming{}
 			a.errors = map[string]int{}
-			a.outcomes = map[functions.Outcome]int{}
+			a.outcomes = map[fnclient.Outcome]int{}
 		}
 		a.outcomes[reported]++
 		a.calls[caller] = append(a.calls[caller], o)
@@ -385,7 +385,7 @@ func (a *callRecorder) keepCalling(ctx context.Context, t *testing.T, c *functio
 			a.errors[normalizeMessage(errorMessage(err))]++
 		}
 		a.mu.Unlock()
-		if errors.Is(err, functions.ErrBusy) {
+		if errors.Is(err, fnclient.ErrBusy) {
 			time.Sleep(busyPause)
 		}
 	}
@@ -412,7 +412,7 @@ func (a *callRecorder) formatErrors() string {
 }
 
 // checkOutcomes reads how often each call has run, and compares that with the outcome that its caller saw.
-func (a *callRecorder) checkOutcomes(t *testing.T, c *functions.Client) {
+func (a *callRecorder) checkOutcomes(t *testing.T, c *fnclient.Client) {
 	t.Helper()
 	for caller, calls := range a.calls {
 		for _, o := range calls {
@@ -436,7 +436,7 @@ func (a *callRecorder) checkOutcomes(t *testing.T, c *functions.Client) {
 // checkSchedule checks that an every-minute schedule has run at most once for each minute that has begun on any host's clock. With sixteen
 // hosts or more, it also waits for the first run. That can take minutes, because killed hosts own the schedule for part of the time, and a
 // clock may be ahead.
-func (a *callRecorder) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
+func (a *callRecorder) checkSchedule(t *testing.T, c *fnclient.Client, deployed time.Time) {
 	t.Helper()
 	const manyHosts, firstRun = 16, 5 * time.Minute
 	var runs int64

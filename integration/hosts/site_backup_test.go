@@ -18,7 +18,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/enclave/webhost/client"
@@ -100,8 +100,8 @@ func TestBackupOfFunctionHosts(t *testing.T) {
 	s.store = withPassword(s.store)
 	s.startHost(t, "fn-0", "", "")
 	s.startHost(t, "fn-1", "", "")
-	projects := []*functions.Client{s.deployProject(t, "first", callsLedger, functions.Settings{}), s.deployProject(t, "second", callsLedger, functions.Settings{})}
-	add := func(c *functions.Client, n int) (before int, err error) {
+	projects := []*fnclient.Client{s.deployProject(t, "first", callsLedger, fnclient.Settings{}), s.deployProject(t, "second", callsLedger, fnclient.Settings{})}
+	add := func(c *fnclient.Client, n int) (before int, err error) {
 		r, err := c.Call(t.Context(), "add", fmt.Appendf(nil, `["ada", %d]`, n))
 		if err != nil {
 			return 0, err

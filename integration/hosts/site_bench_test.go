@@ -22,7 +22,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/integration/internal/texttest"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -89,11 +89,11 @@ func BenchmarkRotation(b *testing.B) {
 }
 
 // fillProjects deploys the projects, and gives them their data in values of 16 KiB.
-func (s *daemonSite) fillProjects(b *testing.B) []*functions.Client {
+func (s *daemonSite) fillProjects(b *testing.B) []*client.Client {
 	values := *rotationMiB * 64
-	clients := make([]*functions.Client, *rotationProjects)
+	clients := make([]*client.Client, *rotationProjects)
 	for i := range clients {
-		clients[i] = s.deployProject(b, fmt.Sprint("p", i), rotationLedger, functions.Settings{})
+		clients[i] = s.deployProject(b, fmt.Sprint("p", i), rotationLedger, client.Settings{})
 		count := values / 4
 		if i > 0 {
 			count = (values-count)/(len(clients)-1) + 1
@@ -107,7 +107,7 @@ func (s *daemonSite) fillProjects(b *testing.B) []*functions.Client {
 	return clients
 }
 
-func statesOf(b *testing.B, clients []*functions.Client) (states []string) {
+func statesOf(b *testing.B, clients []*client.Client) (states []string) {
 	for _, c := range clients {
 		r, err := c.Call(b.Context(), "state", []byte("[]"))
 		if err != nil {
@@ -132,7 +132,7 @@ func (s *daemonSite) approveKeyCommand(t testing.TB, command ...string) {
 var residentKiB = regexp.MustCompile(`VmRSS:\s+(\d+)`)
 
 // reportCalls lets each client write again and again while work runs. A call that fails ends the benchmark.
-func (s *daemonSite) reportCalls(b *testing.B, when string, clients []*functions.Client, work func()) {
+func (s *daemonSite) reportCalls(b *testing.B, when string, clients []*client.Client, work func()) {
 	var mu sync.Mutex
 	var waits []time.Duration
 	resident, ended := 0, make(chan struct{})
@@ -204,13 +204,13 @@ func BenchmarkSizes(t *testing.B) {
 	s := startDaemonSite(t)
 	s.StartNode("b")
 	s.StartNode("c")
-	var clients []*functions.Client
+	var clients []*client.Client
 	points := make([]map[int]cost, len(callKinds)) // by the number of hosts
 	t.Logf("%-6s %-20s %8s  %-10s %s", "hosts", "each call", "calls/s", "limit", strings.Join(partNames[:], "  "))
 	for hosts := 1; hosts <= 4; hosts++ {
 		s.startHost(t, fmt.Sprintf("fn-%d", hosts), "", "")
 		for i := len(clients); i < 8; i++ {
-			clients = append(clients, s.deployProject(t, fmt.Sprintf("sizes-%d", i), callsLedger, functions.Settings{}))
+			clients = append(clients, s.deployProject(t, fmt.Sprintf("sizes-%d", i), callsLedger, client.Settings{}))
 		}
 		if hosts == 3 {
 			continue // reserved for testing the prediction
@@ -286,7 +286,7 @@ func (c cost) String() (text string) {
 }
 
 // measureLoad runs callers for a while, and returns the cost of one call, without the idle cost. next chooses each call's index in callKinds.
-func (s *daemonSite) measureLoad(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
+func (s *daemonSite) measureLoad(t testing.TB, title string, idle cost, clients []*client.Client, next func() int) cost {
 	t.Helper()
 	run := func(last time.Duration) int64 {
 		var done atomic.Int64
@@ -302,7 +302,7 @@ func (s *daemonSite) measureLoad(t testing.TB, title string, idle cost, clients 
 					_, err := clients[i%k.projects].Call(context.Background(), k.function, []byte("[]"))
 					if err == nil {
 						done.Add(1)
-					} else if !errors.Is(err, functions.ErrBusy) {
+					} else if !errors.Is(err, client.ErrBusy) {
 						t.Errorf("a call under load failed: %v", err)
 						return
 					}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -86,7 +86,7 @@ func (s *daemonSite) awaitMissing(t *testing.T, d *outageReport, part string, mi
 }
 
 // wantErrorCode checks that at least one caller got this error code.
-func (d *outageReport) wantErrorCode(t *testing.T, code functions.Code) {
+func (d *outageReport) wantErrorCode(t *testing.T, code client.Code) {
 	t.Helper()
 	if !strings.Contains(d.calls.formatErrors(), "functions: "+string(code)) {
 		t.Errorf("no caller got the error %s", code)
@@ -108,7 +108,7 @@ func (s *daemonSite) acceptRollback(t *testing.T, refusal string) {
 
 // testRestoredDatabase rolls the database back while the hosts run. They must refuse the old state until the operators accept it.
 func (s *daemonSite) testRestoredDatabase(t *testing.T) {
-	c := s.deployProject(t, "restored", callsLedger, functions.Settings{})
+	c := s.deployProject(t, "restored", callsLedger, client.Settings{})
 	add := func() error {
 		_, err := c.Call(t.Context(), "tick", []byte("[]"))
 		return err
@@ -122,7 +122,7 @@ func (s *daemonSite) testRestoredDatabase(t *testing.T) {
 	s.waitFor(t, "a deployment after the backup", func() bool {
 		attempts++
 		project := fmt.Sprint("after-backup-", attempts)
-		_, err := s.newClient(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, functions.Settings{})
+		_, err := s.newClient(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, client.Settings{})
 		return err == nil
 	})
 	restore()
@@ -134,7 +134,7 @@ func (s *daemonSite) testRestoredDatabase(t *testing.T) {
 			t.Fatal("VIOLATION: data from the backup is served")
 		}
 		callerErrors[normalizeMessage(errorMessage(err))] = true
-		return strings.Contains(err.Error(), string(functions.CodeStorageRolledBack))
+		return strings.Contains(err.Error(), string(client.CodeStorageRolledBack))
 	})
 	s.awaitMissing(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
 	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", formatSet(callerErrors), formatSet(d.ready), formatSet(d.alerts), formatSet(d.log))
@@ -148,10 +148,10 @@ func (s *daemonSite) testRestoredDatabase(t *testing.T) {
 	s.awaitReady(t)
 	c.AcceptOlderStateUnsafe()
 	err := add()
-	if errors.Is(err, functions.ErrStaleSession) { // a client relies on a session for five seconds
+	if errors.Is(err, client.ErrStaleSession) { // a client relies on a session for five seconds
 		err = add()
 	}
-	if err != nil && strings.Contains(err.Error(), string(functions.CodeStorageRolledBack)) {
+	if err != nil && strings.Contains(err.Error(), string(client.CodeStorageRolledBack)) {
 		s.acceptRollback(t, err.Error())
 		err = add()
 	}
@@ -197,7 +197,7 @@ export async function look() {
 		ahead := (110 - now.Second()) % 60
 		s.WriteFile("clock", fmt.Sprint(ahead))
 		minute := now.Add(time.Duration(ahead)*time.Second + 10*time.Second).UTC().Minute()
-		settings := functions.Settings{Fetch: services, Schedules: []functions.Schedule{{Cron: fmt.Sprintf("%d * * * *", minute), Function: "look"}}}
+		settings := client.Settings{Fetch: services, Schedules: []client.Schedule{{Cron: fmt.Sprintf("%d * * * *", minute), Function: "look"}}}
 		if _, err := c.DeployWith(t.Context(), s.owner, "report", []byte(code), sequence, settings); err != nil {
 			t.Fatal(err)
 		}

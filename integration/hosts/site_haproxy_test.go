@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/integration/internal/texttest"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
@@ -28,13 +28,13 @@ func TestHAProxy(t *testing.T) {
 		s.startHost(t, name, "", "")
 	}
 	endpoint, balancer := s.startHAProxy(t, program, names)
-	var projects []*functions.Client
+	var projects []*client.Client
 	for i := range 20 {
-		target := s.deployProject(t, fmt.Sprint("project-", i), callsLedger, functions.Settings{}).Target
-		projects = append(projects, &functions.Client{Endpoint: endpoint, Target: target})
+		target := s.deployProject(t, fmt.Sprint("project-", i), callsLedger, client.Settings{}).Target
+		projects = append(projects, &client.Client{Endpoint: endpoint, Target: target})
 	}
 	// reading makes calls that read, and returns the hosts that have answered.
-	reading := func(c *functions.Client) (hosts []string) {
+	reading := func(c *client.Client) (hosts []string) {
 		before := map[string]string{}
 		for _, name := range names {
 			before[name] = s.answeredCalls(name)
@@ -94,7 +94,7 @@ func TestHAProxy(t *testing.T) {
 		t.Errorf("the calls were answered by %v, and not by the owner alone", hosts)
 	}
 	_, err := c.Call(t.Context(), "tick", []byte("[]"))
-	if !errors.Is(err, functions.ErrStorage) || !strings.Contains(err.Error(), "is full") {
+	if !errors.Is(err, client.ErrStorage) || !strings.Contains(err.Error(), "is full") {
 		t.Errorf("write to the full database: got %v, want ErrStorage with the reason", err)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -71,14 +71,14 @@ func testMigrationUnderLoad(t *testing.T) {
 	s.startHost(t, "fn-0", "", "")
 	first := s.daemon["fn-0"]
 	var calls [2]callRecorder
-	var clients [2]*functions.Client
+	var clients [2]*client.Client
 	var ends [2]func()
 	for i := range calls {
-		clients[i] = s.deployProject(t, fmt.Sprint("busy-", i), callsLedger, functions.Settings{})
+		clients[i] = s.deployProject(t, fmt.Sprint("busy-", i), callsLedger, client.Settings{})
 		ends[i] = calls[i].startCallers(t, clients[i], "caller")
 		defer ends[i]()
 	}
-	idle := s.deployProject(t, "idle", callsLedger, functions.Settings{})
+	idle := s.deployProject(t, "idle", callsLedger, client.Settings{})
 	if _, err := idle.Call(t.Context(), "tick", []byte("[]")); err != nil {
 		t.Fatal(err)
 	}
@@ -147,10 +147,10 @@ func testKillDuringMigration(t *testing.T) {
 	s.store = ""
 	const limits = "limits: {call_seconds: 300}\n"
 	s.startHost(t, "fn-0", "", limits)
-	var clients []*functions.Client
+	var clients []*client.Client
 	last := 0 // projects move in the order of their ids
 	for i := range 5 {
-		c := s.deployProject(t, fmt.Sprint("p", i), slowLedger, functions.Settings{Limits: functions.Limits{Time: 2 * harness.Timeout}})
+		c := s.deployProject(t, fmt.Sprint("p", i), slowLedger, client.Settings{Limits: client.Limits{Time: 2 * harness.Timeout}})
 		if _, err := c.Call(t.Context(), "tick", []byte("[]")); err != nil {
 			t.Fatal(err)
 		}

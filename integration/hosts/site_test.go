@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/integration/internal/testcluster"
@@ -108,7 +108,7 @@ sim: {world: world.json, machine: %s, clock: clock, image: %q}
 }
 
 // newClient returns a client that calls a project through the balancer, and expects it to run this code.
-func (s *daemonSite) newClient(t testing.TB, project, code string) *functions.Client {
+func (s *daemonSite) newClient(t testing.TB, project, code string) *fnclient.Client {
 	t.Helper()
 	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
 	if err != nil {
@@ -123,22 +123,22 @@ func (s *daemonSite) newClient(t testing.TB, project, code string) *functions.Cl
 		t.Fatal(err)
 	}
 	defer c.Close()
-	key, err := c.PublicKey(t.Context(), functions.KeyRequest(cmp.Or(s.runtime, simworld.RuntimeImage.Constraint())))
+	key, err := c.PublicKey(t.Context(), fnclient.KeyRequest(cmp.Or(s.runtime, simworld.RuntimeImage.Constraint())))
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, err := functions.ProjectIDOf(s.owner.Public().(ed25519.PublicKey), project)
+	id, err := fnclient.ProjectIDOf(s.owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &functions.Client{
+	return &fnclient.Client{
 		Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute},
-		Target: functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(code))},
+		Target: fnclient.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: fnclient.HashCode([]byte(code))},
 	}
 }
 
 // deployProject deploys a project and returns a client of it.
-func (s *daemonSite) deployProject(t testing.TB, project, code string, settings functions.Settings) *functions.Client {
+func (s *daemonSite) deployProject(t testing.TB, project, code string, settings fnclient.Settings) *fnclient.Client {
 	t.Helper()
 	c := s.newClient(t, project, code)
 	if _, err := c.DeployWith(t.Context(), s.owner, project, []byte(code), 1, settings); err != nil {
@@ -204,14 +204,14 @@ type outageReport struct {
 func (s *daemonSite) runOutage(t *testing.T, name string, during func(*outageReport)) *outageReport {
 	t.Helper()
 	project := strings.ReplaceAll(strings.ToLower(name), " ", "-")
-	c := s.deployProject(t, project, callsLedger, functions.Settings{})
+	c := s.deployProject(t, project, callsLedger, fnclient.Settings{})
 	d := s.newOutageReport()
 	ctx, end := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
 	defer calling.Wait()
 	defer end()
 	for i := range 4 {
-		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
+		caller := &fnclient.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
 		calling.Go(func() { d.calls.keepCalling(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
 	}
 	s.waitFor(t, "the first calls", func() bool { return d.calls.countAnswered() >= 4 })
@@ -279,10 +279,10 @@ func normalizeMessage(text string) string {
 
 // errorMessage returns the message of a host's error, or otherwise that of the innermost error.
 func errorMessage(err error) string {
-	if refused, ok := errors.AsType[*functions.CallError](err); ok {
+	if refused, ok := errors.AsType[*fnclient.CallError](err); ok {
 		return refused.Error()
 	}
-	if problem, ok := errors.AsType[*functions.Problem](err); ok {
+	if problem, ok := errors.AsType[*fnclient.Problem](err); ok {
 		return problem.Error()
 	}
 	for next := err; next != nil; next = errors.Unwrap(next) {

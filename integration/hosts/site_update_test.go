@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/integration/internal/texttest"
@@ -62,11 +62,11 @@ func (s *daemonSite) bindToPolicy(images ...string) (allow func(images ...string
 }
 
 // startCallers starts four callers that write to a project until end is called.
-func (a *callRecorder) startCallers(t *testing.T, c *functions.Client, name string) (end func()) {
+func (a *callRecorder) startCallers(t *testing.T, c *client.Client, name string) (end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var calling sync.WaitGroup
 	for i := range 4 {
-		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
+		caller := &client.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target}
 		calling.Go(func() { a.keepCalling(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
 	}
 	return func() {
@@ -81,7 +81,7 @@ const stallLimit = 3 * time.Second
 
 // checkUndisturbed checks the recorded outcomes, and that no call has failed. It tolerates a failure near a stall, and that caller's further
 // failures until its next success.
-func (a *callRecorder) checkUndisturbed(t *testing.T, c *functions.Client) {
+func (a *callRecorder) checkUndisturbed(t *testing.T, c *client.Client) {
 	t.Helper()
 	a.checkOutcomes(t, c)
 	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.formatErrors())
@@ -118,7 +118,7 @@ func (s *daemonSite) awaitCalls(t *testing.T, calls *callRecorder) {
 }
 
 // awaitResult calls a function until it returns what is wanted.
-func (s *daemonSite) awaitResult(t *testing.T, c *functions.Client, function, want string) {
+func (s *daemonSite) awaitResult(t *testing.T, c *client.Client, function, want string) {
 	t.Helper()
 	s.waitFor(t, function+" returns "+want, func() bool {
 		r, err := c.Call(t.Context(), function, []byte("[]"))
@@ -155,7 +155,7 @@ func testRollingHostUpdate(t *testing.T, oldProgram string) {
 	s.image = old
 	s.startHost(t, "fn-0", oldProgram, "")
 	s.startHost(t, "fn-1", oldProgram, "")
-	c := s.deployProject(t, "update", callsLedger, functions.Settings{})
+	c := s.deployProject(t, "update", callsLedger, client.Settings{})
 	var calls callRecorder
 	end := calls.startCallers(t, c, "caller")
 	defer end()
@@ -173,11 +173,11 @@ func testRollingHostUpdate(t *testing.T, oldProgram string) {
 		// Whichever build handles a deployment, both hosts must run the new code.
 		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
 		other := s.newClient(t, "other", code)
-		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
+		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), client.Settings{}); err != nil {
 			t.Fatalf("step %d: deploying: %v", n, err)
 		}
 		for _, at := range s.api {
-			s.awaitResult(t, &functions.Client{Endpoint: "http://" + at, Target: other.Target}, "step", fmt.Sprint(n))
+			s.awaitResult(t, &client.Client{Endpoint: "http://" + at, Target: other.Target}, "step", fmt.Sprint(n))
 		}
 	}
 	allow(next)
@@ -204,7 +204,7 @@ func testNodeUpdate(t *testing.T, oldNode string) {
 	s := &daemonSite{Cluster: w, balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}},
 		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*processtest.Process{}, owner: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
 	s.startHost(t, "fn-0", "", "")
-	c := s.deployProject(t, "ledger", callsLedger, functions.Settings{})
+	c := s.deployProject(t, "ledger", callsLedger, client.Settings{})
 	level := func() uint64 {
 		var status struct {
 			Level uint64 `json:"level"`
@@ -244,8 +244,8 @@ func testUpdateFromFiles(t *testing.T) {
 	database := s.store
 	s.store, s.image = "", "1"
 	s.startHost(t, "fn-0", old, "")
-	c := s.deployProject(t, "busy", callsLedger, functions.Settings{})
-	idle := s.deployProject(t, "idle", callsLedger, functions.Settings{}) // gets no calls during the migration
+	c := s.deployProject(t, "busy", callsLedger, client.Settings{})
+	idle := s.deployProject(t, "idle", callsLedger, client.Settings{}) // gets no calls during the migration
 	accepted, err := idle.Start(t.Context(), "tick", []byte("[]"))
 	if err != nil {
 		t.Fatal(err)
@@ -283,8 +283,8 @@ func testUpdateFromFiles(t *testing.T) {
 
 	s.store, s.image = "", "1"
 	s.startHost(t, "copy", old, "")
-	freshClient := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
-	if _, err := freshClient.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
+	freshClient := &client.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
+	if _, err := freshClient.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, client.ErrStorage) {
 		t.Errorf("call the earlier release on the files from before the migration: got %v, want ErrStorage", err)
 	}
 }
@@ -296,7 +296,7 @@ func testBackupsDuringUpdate(t *testing.T, oldProgram string) {
 	allow := s.bindToPolicy("1")
 	s.store, s.image = "", "1"
 	s.startHost(t, "fn-0", oldProgram, "")
-	c := s.deployProject(t, "ledger", callsLedger, functions.Settings{})
+	c := s.deployProject(t, "ledger", callsLedger, client.Settings{})
 	var calls callRecorder
 	end := calls.startCallers(t, c, "caller")
 	defer end()

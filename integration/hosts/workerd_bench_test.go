@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/integration/internal/benchtest"
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/integration/internal/workloadtest"
@@ -132,9 +132,9 @@ func startClaviger(b *testing.B, w *testcluster.Cluster) (newCaller func(*testin
 	w.AwaitVoters(3)
 	s := newSiteWithFiles(b, w)
 	s.startHost(b, "fn", "", "")
-	target := s.deployProject(b, "scenes", clavigerFunctions, functions.Settings{}).Target
+	target := s.deployProject(b, "scenes", clavigerFunctions, client.Settings{}).Target
 	return func(b *testing.B) functionCaller {
-		c := &functions.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target}
+		c := &client.Client{Endpoint: "http://" + s.api["fn"], HTTP: ownConnection(b), Target: target}
 		return func(function string) (json.RawMessage, error) {
 			result, err := c.Call(b.Context(), function, callArguments)
 			return result.Value, err

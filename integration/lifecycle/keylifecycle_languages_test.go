@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -142,7 +142,7 @@ func (u *languageDriver) buildModule() error {
 		return err
 	}
 	module, err := os.Stat(env.filePath(u.project + "/plugin.wasm"))
-	if err == nil && module.Size() <= functions.MaxCode {
+	if err == nil && module.Size() <= client.MaxCode {
 		return fmt.Errorf("a module of %d bytes is not deployed in gzip", module.Size())
 	}
 	return err

@@ -23,6 +23,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
@@ -193,7 +194,7 @@ func (s *Service) awaitCluster(ctx context.Context, onWait func(error)) error {
 	wait := waitAtStart(onWait)
 	wait.Temporary = holder.IsTemporary
 	return wait.For(ctx, func(ctx context.Context) error {
-		if _, err := s.client.PublicKey(ctx, functions.KeyRequest(s.constraints.runtime)); err != nil {
+		if _, err := s.client.PublicKey(ctx, fnclient.KeyRequest(s.constraints.runtime)); err != nil {
 			return fmt.Errorf("asking the cluster for the runtime's public key: %w", holder.ExplainMinimums(err))
 		}
 		return nil

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
@@ -125,12 +126,12 @@ func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *st
 		return err
 	}
 	ids = append(ids, s.host.InFiles()...)
-	slices.SortFunc(ids, func(a, b functions.ProjectID) int { return slices.Compare(a[:], b[:]) })
+	slices.SortFunc(ids, func(a, b client.ProjectID) int { return slices.Compare(a[:], b[:]) })
 	ids = slices.Compact(ids)
 	progress.Of = len(ids) // Of is the total, as in "3 of 10 projects migrated"
 	report(*progress)
 
-	reportNotMigrated := func(id functions.ProjectID, reason string) {
+	reportNotMigrated := func(id client.ProjectID, reason string) {
 		// Leaving returns a copy of the progress that also names a project whose data stays outside the database.
 		report(progress.Leaving(id.String(), reason))
 	}
@@ -165,21 +166,21 @@ func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *st
 const setAsidePrefix = "apart-project-"
 
 // isSetAside reports whether dataDir has a store of the project that was set aside.
-func isSetAside(dataDir string, id functions.ProjectID) bool {
+func isSetAside(dataDir string, id client.ProjectID) bool {
 	const storeExtension = ".a" // every store has a file with this extension
 	_, err := os.Stat(filepath.Join(dataDir, setAsidePrefix+id.String()+storeExtension))
 	return err == nil
 }
 
 // projectFiles lists the projects that have a store in the data directory whose name is prefix followed by the project's id.
-func projectFiles(dataDir, prefix string) (ids []functions.ProjectID, err error) {
+func projectFiles(dataDir, prefix string) (ids []client.ProjectID, err error) {
 	names, err := stores.InDirectory(dataDir)
 	for _, name := range names {
 		text, hasPrefix := strings.CutPrefix(name, prefix)
 		if !hasPrefix {
 			continue
 		}
-		if id, err := functions.ParseProjectID(text); err == nil {
+		if id, err := client.ParseProjectID(text); err == nil {
 			ids = append(ids, id)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/durable"
@@ -54,7 +55,7 @@ type DevOptions struct {
 	Recover   bool     // start by a recovery, which adds an epoch and a root generation
 
 	// Largest contains the highest limits that projects may request. Values below the defaults are raised to them.
-	Largest     functions.Limits
+	Largest     client.Limits
 	SnapshotMiB int // see fnd.Limits
 	ProjectMiB  int // see fnd.Limits
 	Log         *slog.Logger

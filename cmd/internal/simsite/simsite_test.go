@@ -15,7 +15,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/fnd"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -181,34 +181,34 @@ func TestOpen(t *testing.T) {
 		}
 		return name
 	}
-	code := functions.HashCode(PasswordManager).String()
-	options := functions.Options{
+	code := client.HashCode(PasswordManager).String()
+	options := client.Options{
 		Cluster: write("cluster.json", cluster.File()), Host: host.URL, Root: world.Root(), Code: code,
 		Deployment: write("deployment.json", map[string]any{
 			"project": "passwords", "project_id": deployer.Target.Project.String(), "code_hash": code, "runtime": host.Constraint, "sequence": 1,
 		}),
 	}
-	open := func(change func(*functions.Options)) (*functions.Project, error) {
+	open := func(change func(*client.Options)) (*client.Project, error) {
 		o := options
 		change(&o)
-		return functions.Open(ctx, o)
+		return client.Open(ctx, o)
 	}
 
-	for says, change := range map[string]func(*functions.Options){
-		"specifies code " + code: func(o *functions.Options) { o.Code = "" }, // neither code nor runtime is pinned
-		"Host is missing":        func(o *functions.Options) { o.Host = "" },
-		"a simulated cluster":    func(o *functions.Options) { o.Root = attest.Root{} },
-		"no such file":           func(o *functions.Options) { o.Deployment += "x" },
-		"cluster file: open":     func(o *functions.Options) { o.Cluster += "x" },
-		"Code: functions:":       func(o *functions.Options) { o.Code = "4b" },
-		"Runtime: ":              func(o *functions.Options) { o.Runtime = "anybody" },
+	for says, change := range map[string]func(*client.Options){
+		"specifies code " + code: func(o *client.Options) { o.Code = "" }, // neither code nor runtime is pinned
+		"Host is missing":        func(o *client.Options) { o.Host = "" },
+		"a simulated cluster":    func(o *client.Options) { o.Root = attest.Root{} },
+		"no such file":           func(o *client.Options) { o.Deployment += "x" },
+		"cluster file: open":     func(o *client.Options) { o.Cluster += "x" },
+		"Code: functions:":       func(o *client.Options) { o.Code = "4b" },
+		"Runtime: ":              func(o *client.Options) { o.Runtime = "anybody" },
 	} {
 		if p, err := open(change); p != nil || err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("want an error with %q, got %v", says, err)
 		}
 	}
 
-	p, err := functions.Open(ctx, options)
+	p, err := client.Open(ctx, options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -220,24 +220,24 @@ func TestOpen(t *testing.T) {
 	if err := p.Call(ctx, "get", []any{token, "example.org"}, &entry); err != nil || fmt.Sprint(entry) != "{ada hunter2}" {
 		t.Errorf("get returned %v, %v; want {ada hunter2}", entry, err)
 	}
-	if err := p.Call(ctx, "get", []any{token, "example.org"}, new(int)); !errors.Is(err, functions.ErrResult) {
+	if err := p.Call(ctx, "get", []any{token, "example.org"}, new(int)); !errors.Is(err, client.ErrResult) {
 		t.Errorf("decode the result into the wrong type: %v, want ErrResult", err)
 	}
-	if err := p.Call(ctx, "list", []any{"another token"}, nil); !errors.Is(err, functions.ErrRefused) || errors.Is(err, functions.ErrUnknown) {
+	if err := p.Call(ctx, "list", []any{"another token"}, nil); !errors.Is(err, client.ErrRefused) || errors.Is(err, client.ErrUnknown) {
 		t.Errorf("an exception: %v; want ErrRefused without ErrUnknown", err)
 	}
-	other, err := open(func(o *functions.Options) { o.Code = strings.Repeat("0a", 32) })
+	other, err := open(func(o *client.Options) { o.Code = strings.Repeat("0a", 32) })
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, functions.ErrRefused) || !errors.Is(err, functions.ErrCodeHashMismatch) {
+	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, client.ErrRefused) || !errors.Is(err, client.ErrCodeHashMismatch) {
 		t.Errorf("call with another pinned code hash: %v, want ErrRefused and ErrCodeHashMismatch", err)
 	}
-	other, err = open(func(o *functions.Options) { o.Code, o.Runtime = "", "S:"+strings.Repeat("0a", 32)+" PROD:1" })
+	other, err = open(func(o *client.Options) { o.Code, o.Runtime = "", "S:"+strings.Repeat("0a", 32)+" PROD:1" })
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, functions.ErrWrongRuntime) {
+	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, client.ErrWrongRuntime) {
 		t.Errorf("call with another pinned runtime: %v, want ErrWrongRuntime", err)
 	}
 }

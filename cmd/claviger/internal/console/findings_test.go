@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -42,7 +43,7 @@ func functionHostView(name, missing string, change ...func(*functions.Status)) h
 }
 
 // withRefusals changes a host's status so that 3 of the 9 calls of project A were refused with the code.
-func withRefusals(code functions.Code) func(*functions.Status) {
+func withRefusals(code client.Code) func(*functions.Status) {
 	return func(s *functions.Status) {
 		s.Projects = []functions.ProjectStatus{{ID: projectA, Calls: 9, Refused: 3, Refusal: code, RefusedAt: testNow}}
 		s.Calls.Outcomes = map[string]int{string(code): 3}
@@ -70,19 +71,19 @@ func TestFindings(t *testing.T) {
 	}{
 		"no observations": {observations{}, ""},
 		"healthy":         {observations{cluster: clusterView(""), hosts: []hostView{functionHostView("fn-1", ""), functionHostView("fn-2", "")}}, ""},
-		"no quorum": {observations{cluster: clusterView("bc"), hosts: []hostView{functionHostView("fn-1", "quorum", withRefusals(functions.CodeStorage)), functionHostView("fn-2", "cluster"), functionHostView("fn-3", "database")}},
+		"no quorum": {observations{cluster: clusterView("bc"), hosts: []hostView{functionHostView("fn-1", "quorum", withRefusals(client.CodeStorage)), functionHostView("fn-2", "cluster"), functionHostView("fn-3", "database")}},
 			"stops The cluster has lost its quorum: function host fn-1:7402, function host fn-2:7402, function host fn-3:7402, apps that ask for keys, 1 project whose calls are refused"},
-		"no cluster": {observations{clusterErr: errors.New("refused"), hosts: []hostView{functionHostView("fn-1", "cluster", withRefusals(functions.CodeBusy))}},
+		"no cluster": {observations{clusterErr: errors.New("refused"), hosts: []hostView{functionHostView("fn-1", "cluster", withRefusals(client.CodeBusy))}},
 			"stops The cluster is unreachable from this machine: function host fn-1:7402, 1 project whose calls are refused"},
 		"no cluster for this machine": {observations{clusterErr: errors.New("refused"), hosts: []hostView{functionHostView("fn-1", "")}}, "harms The cluster is unreachable from this machine"},
 		"no cluster for a host":       {observations{cluster: clusterView(""), hosts: []hostView{functionHostView("fn-1", "cluster"), functionHostView("fn-2", "")}}, "stops Function hosts cannot reach the cluster: function host fn-1:7402"},
-		"no database": {observations{cluster: clusterView(""), hosts: []hostView{functionHostView("fn-1", "database"), functionHostView("fn-2", "database", withRefusals(functions.CodeStorage))}},
+		"no database": {observations{cluster: clusterView(""), hosts: []hostView{functionHostView("fn-1", "database"), functionHostView("fn-2", "database", withRefusals(client.CodeStorage))}},
 			"stops Function hosts cannot use the database: function host fn-1:7402, function host fn-2:7402, 1 project whose calls are refused"},
-		"no database for a host": {observations{hosts: []hostView{functionHostView("fn-1", "database"), functionHostView("fn-2", "", withRefusals(functions.CodeMemory))}},
+		"no database for a host": {observations{hosts: []hostView{functionHostView("fn-1", "database"), functionHostView("fn-2", "", withRefusals(client.CodeMemory))}},
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms Calls exceeded their memory limit: project passwords: 3 of 9 calls"},
-		"no database, and a rollback": {observations{hosts: []hostView{functionHostView("fn-1", "database", withRefusals(functions.CodeStorageRolledBack))}},
+		"no database, and a rollback": {observations{hosts: []hostView{functionHostView("fn-1", "database", withRefusals(client.CodeStorageRolledBack))}},
 			"stops Function hosts cannot use the database: function host fn-1:7402; stops The data was rolled back: project passwords: 3 of 9 calls"},
-		"no database for a host, and its projects": {observations{hosts: []hostView{functionHostView("fn-1", "database", withRefusals(functions.CodeStorage)), functionHostView("fn-2", "", func(s *functions.Status) {
+		"no database for a host, and its projects": {observations{hosts: []hostView{functionHostView("fn-1", "database", withRefusals(client.CodeStorage)), functionHostView("fn-2", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectB, Accepted: 8, Oldest: testNow.Add(-time.Hour)}}
 		})}}, "stops Some function hosts cannot use the database, and others can: function host fn-1:7402, 1 project whose calls are refused, asynchronous calls of 1 project"},
 		"a node is down":     {observations{cluster: clusterView("b"), hosts: []hostView{functionHostView("fn-1", "")}}, "harms Node b does not answer"},
@@ -104,8 +105,8 @@ func TestFindings(t *testing.T) {
 			s.Calls.Longest = []functions.RunningCall{{Project: projectB, Millis: 60_000}, {Project: projectA, Millis: 7000, Waits: true}}
 		})}}, "harms Calls at fn-1:7402 are queued for a long time: a call of project passwords, for 7 seconds"},
 		"a full disk":   {observations{hosts: []hostView{functionHostView("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The project storage of"},
-		"a rollback":    {observations{hosts: []hostView{functionHostView("fn-1", "", withRefusals(functions.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
-		"caller errors": {observations{hosts: []hostView{functionHostView("fn-1", "", withRefusals(functions.CodeHashMismatch))}}, ""},
+		"a rollback":    {observations{hosts: []hostView{functionHostView("fn-1", "", withRefusals(client.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
+		"caller errors": {observations{hosts: []hostView{functionHostView("fn-1", "", withRefusals(client.CodeHashMismatch))}}, ""},
 		"a new code":    {observations{hosts: []hostView{functionHostView("fn-1", "", withRefusals("whatever"))}}, ""},
 		"accepted calls, and other hosts": {observations{hosts: []hostView{functionHostView("fn-1", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectA, Accepted: 8, Oldest: testNow.Add(-time.Hour)}, {ID: projectB, Calls: 40, Overtaken: 20}}
@@ -185,7 +186,7 @@ func TestFindingsNameTheCause(t *testing.T) {
 		c.ReleaseQuotas.Constraints, c.ReleaseUse = 1000, []api.ReleaseUse{{Slot: "a", Used: 10}, {Slot: "b", Used: used}}
 		return c
 	}
-	full := functionHostView("fn-1", "database", withRefusals(functions.CodeStorageFull), func(s *functions.Status) {
+	full := functionHostView("fn-1", "database", withRefusals(client.CodeStorageFull), func(s *functions.Status) {
 		s.Reason = "not ready: database: calls that write data are refused until the database has room"
 	})
 	// reporting returns a cluster whose last nodes send these reports about themselves.

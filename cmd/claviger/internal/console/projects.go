@@ -14,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // maxProjects bounds the projects on the page.
@@ -131,7 +132,7 @@ func projectNames(files []string) (map[string]string, error) {
 		if err := json.Unmarshal(raw, &d); err != nil || d.Name == "" {
 			return nil, cli.Usagef("--deployment %s: this is not a valid deployment.json, which 'claviger fn deploy' writes", file)
 		}
-		if _, err := functions.ParseProjectID(d.ID); err != nil {
+		if _, err := client.ParseProjectID(d.ID); err != nil {
 			return nil, cli.Usagef("--deployment %s: %w", file, err)
 		}
 		names[d.ID] = sanitizeReason(d.Name)
@@ -197,7 +198,7 @@ func refusalsOf(all []hostView) []refusal {
 	delete(sums, outcomeAnswered)
 	list := []refusal{}
 	for code, n := range sums {
-		means := cmp.Or(faults[functions.Code(code)].Means, callerFaults[functions.Code(code)])
+		means := cmp.Or(faults[client.Code(code)].Means, callerFaults[client.Code(code)])
 		list = append(list, refusal{Code: code, Calls: n, Means: means})
 	}
 	slices.SortFunc(list, func(a, b refusal) int { return cmp.Or(b.Calls-a.Calls, strings.Compare(a.Code, b.Code)) })
@@ -208,11 +209,11 @@ func refusalsOf(all []hostView) []refusal {
 const outcomeAnswered = "answered"
 
 // callerFaults explains the refusals that callers cause, and that need no action by an operator.
-var callerFaults = map[functions.Code]string{
-	functions.CodeHashMismatch:    "Callers expect different code than is deployed: give them the new deployment.json",
-	functions.CodePromise:         "Callers require a guarantee that the deployed code does not provide",
-	functions.CodeProjectNotFound: "Callers request a project that this host does not have",
-	functions.CodeStaleSession:    "Normal after a restart: clients retry automatically",
-	functions.CodeDuplicate:       "A duplicate call was rejected, so it ran only once",
-	functions.CodeQuota:           "The host had no capacity for a project",
+var callerFaults = map[client.Code]string{
+	client.CodeHashMismatch:    "Callers expect different code than is deployed: give them the new deployment.json",
+	client.CodePromise:         "Callers require a guarantee that the deployed code does not provide",
+	client.CodeProjectNotFound: "Callers request a project that this host does not have",
+	client.CodeStaleSession:    "Normal after a restart: clients retry automatically",
+	client.CodeDuplicate:       "A duplicate call was rejected, so it ran only once",
+	client.CodeQuota:           "The host had no capacity for a project",
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/userinput"
-	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/redact"
@@ -105,7 +104,7 @@ type fnFlags struct {
 	registered   bool // the cluster confirms the state for each call; see client.Target
 	hasCallerKey bool // calls are made with a caller key
 
-	deployedHash functions.CodeHash // the code hash that calls pin; zero in commands that make no calls
+	deployedHash client.CodeHash // the code hash that calls pin; zero in commands that make no calls
 }
 
 func (f *fnFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
@@ -172,10 +171,10 @@ func (f *fnFlags) loadProject() (*fnProject, error) {
 
 // loadSource returns the project and the two things that its owner signs: the code, which is built if necessary, and
 // the settings.
-func (f *fnFlags) loadSource(s *cli.Streams) (*fnProject, *fnCode, functions.Settings, error) {
+func (f *fnFlags) loadSource(s *cli.Streams) (*fnProject, *fnCode, client.Settings, error) {
 	p, err := f.loadProject()
 	if err != nil {
-		return nil, nil, functions.Settings{}, err
+		return nil, nil, client.Settings{}, err
 	}
 	name := filepath.Join(f.dir, projectFile)
 	settings, err := p.toSettings(name)
@@ -215,7 +214,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 			giveUp(err)
 		}
 	})
-	reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime))
+	reply, err = c.PublicKey(ctx, client.KeyRequest(runtime))
 	if closed := context.Cause(ctx); err != nil && refusal.RepairOf(closed) == refusal.Reopening {
 		return reply, outcomeError{fmt.Errorf("nothing was sent to the function host: %w", closed), client.OutcomeNotHappened}
 	}
@@ -227,7 +226,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 
 // newClient returns a client for the function host. It obtains the runtime's key from the cluster and adds it to the
 // target.
-func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
+func (f *fnFlags) newClient(ctx context.Context, host string, to client.Target) (*client.Client, error) {
 	if !isHTTPURL(host) {
 		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
@@ -248,7 +247,7 @@ func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Targe
 		}
 		return f.runtimeKey(ctx, host, to.Runtime)
 	}
-	return &functions.Client{
+	return &client.Client{
 		Endpoint: host,
 		Target:   to,
 		HTTP:     &http.Client{Transport: hostTransport{&f.cluster, http.DefaultTransport}},

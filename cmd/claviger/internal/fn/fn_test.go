@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
@@ -80,7 +80,7 @@ func TestLimitsOfDev(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refusal := f.withDevLimitAdvice(functions.ErrQuota, asked).Error()
+	refusal := f.withDevLimitAdvice(client.ErrQuota, asked).Error()
 	_, command, found := strings.Cut(refusal, "'claviger dev ")
 	if !found {
 		t.Fatalf("the refusal names no command: %s", refusal)
@@ -106,7 +106,7 @@ func TestLimitsOfDev(t *testing.T) {
 	if got := f.withDevLimitAdvice(engine.ErrSnapshot, asked).Error(); !strings.Contains(got, "claviger dev --snapshot 32MiB") {
 		t.Errorf("advice for a large snapshot = %q, want --snapshot 32MiB", got)
 	}
-	if got := (&fnFlags{cluster: connect.Flags{Streams: &cli.Streams{}}}).withDevLimitAdvice(functions.ErrQuota, asked); got != functions.ErrQuota {
+	if got := (&fnFlags{cluster: connect.Flags{Streams: &cli.Streams{}}}).withDevLimitAdvice(client.ErrQuota, asked); got != client.ErrQuota {
 		t.Errorf("without the simulator: got %v, want ErrQuota without advice", got)
 	}
 	for flag, want := range map[string]string{
@@ -127,7 +127,7 @@ func TestLimitsOfDev(t *testing.T) {
 func TestSettingsNameMissingFunctions(t *testing.T) {
 	t.Parallel()
 	var errs strings.Builder
-	settings := functions.Settings{Schedules: []functions.Schedule{{Function: "tidy"}, {Function: "get"}}, Callers: []functions.Caller{{Functions: []string{"list"}}}}
+	settings := client.Settings{Schedules: []client.Schedule{{Function: "tidy"}, {Function: "get"}}, Callers: []client.Caller{{Functions: []string{"list"}}}}
 	(&fnCode{exports: []string{"get"}}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings)
 	(&fnCode{}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings) // the exports are unknown, so this adds no warning
 	if got := errs.String(); strings.Count(got, "\n") != 2 || !strings.Contains(got, "schedules names the function tidy") || !strings.Contains(got, "callers names the function list") {

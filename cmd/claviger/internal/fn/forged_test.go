@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // The names of functions and callers are untrusted. A line break in one must not forge a row in a project's printed log.
@@ -17,7 +17,7 @@ func TestUntrustedNamesCannotForgeLogRows(t *testing.T) {
 	t.Parallel()
 	const forged = "verdict         genuine"
 	var out bytes.Buffer
-	printEntry(&out, &functions.LogEntry{Number: 7, Function: "list\n" + forged, Caller: "acme\n" + forged, Code: functions.CodeFunctionNotFound}, nil)
+	printEntry(&out, &client.LogEntry{Number: 7, Function: "list\n" + forged, Caller: "acme\n" + forged, Code: client.CodeFunctionNotFound}, nil)
 	if strings.Count(out.String(), forged) != 2 || strings.Contains(out.String(), "\n"+forged) {
 		t.Errorf("want the forged text twice, and never at the start of a line, got:\n%s", &out)
 	}

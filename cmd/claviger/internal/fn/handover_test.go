@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/functions"
+	fnclient "github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -168,7 +169,7 @@ func TestHandoverGoesOnlyToTheNamedPolicy(t *testing.T) {
 		t.Helper()
 		f.copyFiles("old", what)
 		h, _ := f.startBuild(version, what, runtime)
-		if errs := deployAndList(1); !strings.Contains(errs, string(functions.CodeStorage)) {
+		if errs := deployAndList(1); !strings.Contains(errs, string(fnclient.CodeStorage)) {
 			t.Errorf("deploy with %s: got %q, want a storage error", what, errs)
 		}
 		f.stopHost(h)

@@ -11,14 +11,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // startingHost refuses requests with its code until it is ready, and then echoes their bodies.
 type startingHost struct {
 	readyAt  time.Time
 	requests int
-	code     functions.Code
+	code     client.Code
 }
 
 func (h *startingHost) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -30,7 +30,7 @@ func (h *startingHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !time.Now().Before(h.readyAt) {
 		return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(string(body)))}, nil
 	}
-	raw, err := json.Marshal(&functions.Problem{Status: http.StatusServiceUnavailable, Code: h.code})
+	raw, err := json.Marshal(&client.Problem{Status: http.StatusServiceUnavailable, Code: h.code})
 	return &http.Response{StatusCode: http.StatusServiceUnavailable, Header: http.Header{"Retry-After": {"5"}}, Body: io.NopCloser(strings.NewReader(string(raw)))}, err
 }
 
@@ -39,14 +39,14 @@ func TestHostThatIsStarting(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		starts time.Duration
-		code   functions.Code
+		code   client.Code
 		want   string
 		asked  int
 	}{
-		"open":            {0, functions.CodeUnavailable, "request", 1},
-		"starting":        {7 * time.Second, functions.CodeUnavailable, "request", 15},
-		"never there":     {time.Hour, functions.CodeUnavailable, string(functions.CodeUnavailable), 60},
-		"another refusal": {7 * time.Second, functions.CodeBusy, string(functions.CodeBusy), 1},
+		"open":            {0, client.CodeUnavailable, "request", 1},
+		"starting":        {7 * time.Second, client.CodeUnavailable, "request", 15},
+		"never there":     {time.Hour, client.CodeUnavailable, string(client.CodeUnavailable), 60},
+		"another refusal": {7 * time.Second, client.CodeBusy, string(client.CodeBusy), 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h := &startingHost{readyAt: time.Now().Add(tc.starts), code: tc.code}

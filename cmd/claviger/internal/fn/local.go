@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 
 	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
@@ -33,7 +34,7 @@ type localRuntime struct {
 
 // startLocal starts a runtime that allows the limits which the settings request. Functions may fetch from all origins
 // in the settings and from extraOrigins, even over plain HTTP and at private addresses.
-func startLocal(ctx context.Context, runtime string, source *fnCode, settings functions.Settings, extraOrigins ...string) (*localRuntime, error) {
+func startLocal(ctx context.Context, runtime string, source *fnCode, settings client.Settings, extraOrigins ...string) (*localRuntime, error) {
 	interpreter, err := source.python.interpreterArchive(ctx)
 	if err != nil {
 		return nil, err
@@ -60,7 +61,7 @@ func startLocal(ctx context.Context, runtime string, source *fnCode, settings fu
 
 	maxLimits := settings.Limits
 	maxLimits.Time = max(maxLimits.Time, testTimeout)
-	maxLimits.Bundle = functions.MostCode
+	maxLimits.Bundle = client.MostCode
 	budget := engine.NewBudget(2 << 30)
 	r.engine, err = engine.New(ctx, engine.Config{
 		Mode:        engine.Compiler,
@@ -113,7 +114,7 @@ func (r *localRuntime) close() error {
 const firstSequence = 1
 
 // localSettings returns the settings for a local run, which has no data from earlier code, no caller keys and no scheduled calls.
-func localSettings(settings functions.Settings) functions.Settings {
+func localSettings(settings client.Settings) client.Settings {
 	settings.Continues = nil
 	settings.Discards = nil
 	settings.Callers = nil
@@ -123,20 +124,20 @@ func localSettings(settings functions.Settings) functions.Settings {
 
 // deploy deploys code as a new project without data, and returns a client for it. The client uses the same encrypted
 // protocol as in production.
-func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, settings functions.Settings) (*functions.Client, error) {
-	id, err := functions.ProjectIDOf(r.owner.Public().(ed25519.PublicKey), project)
+func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, settings client.Settings) (*client.Client, error) {
+	id, err := client.ProjectIDOf(r.owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
 		return nil, err
 	}
 
-	c := &functions.Client{
+	c := &client.Client{
 		Endpoint: "http://local",
 		HTTP:     &http.Client{Transport: inProcessTransport{r.host.Handler()}},
-		Target: functions.Target{
+		Target: client.Target{
 			RuntimeKey: r.host.PublicKey(),
 			Runtime:    r.runtime,
 			Project:    id,
-			Code:       functions.HashCode(code),
+			Code:       client.HashCode(code),
 			Arguments:  settings.Limits.Arguments,
 
 			NoFreshnessUnsafe: true, // there is no cluster

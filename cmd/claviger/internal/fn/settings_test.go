@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 const someHash = "4b276dfc6ca2bb48ad9a8f3cb3d8fc83f24bf5e2f0d31fa1a4dcb5eb3f0f6e3a"
@@ -73,10 +73,10 @@ func TestProjectSettings(t *testing.T) {
 	if err != nil {
 		t.Fatalf("convert %+v: %v", s, err)
 	}
-	if got.Data != functions.DataCode {
-		t.Errorf("data = %q, want %q", got.Data, functions.DataCode)
+	if got.Data != client.DataCode {
+		t.Errorf("data = %q, want %q", got.Data, client.DataCode)
 	}
-	if len(got.Continues) != 2 || got.Continues[0].String() != someHash || got.Continues[1] != (functions.CodeHash{}) {
+	if len(got.Continues) != 2 || got.Continues[0].String() != someHash || got.Continues[1] != (client.CodeHash{}) {
 		t.Errorf("continues = %v, want %s and the zero hash", got.Continues, someHash)
 	}
 }
@@ -116,16 +116,16 @@ func TestCallersUntil(t *testing.T) {
 // for the first release.
 func TestDeploymentFileRecordsTheDataScope(t *testing.T) {
 	t.Parallel()
-	for _, data := range []string{"", functions.DataProject} {
+	for _, data := range []string{"", client.DataProject} {
 		d := fnDeployment{Sequence: 1}
-		d.recordSettings(functions.Settings{Data: data}, nil)
+		d.recordSettings(client.Settings{Data: data}, nil)
 		if raw, err := json.Marshal((*storedDeployment)(&d)); err != nil || strings.Contains(string(raw), "data") {
 			t.Errorf("deployment with the default scope = %s, %v; want no data field", raw, err)
 		}
 	}
-	one, two := functions.HashCode([]byte("1")), functions.HashCode([]byte("2"))
+	one, two := client.HashCode([]byte("1")), client.HashCode([]byte("2"))
 	var d fnDeployment
-	d.recordSettings(functions.Settings{Data: functions.DataSealed, Continues: []functions.CodeHash{two}}, []functions.CodeHash{one, two, {}})
+	d.recordSettings(client.Settings{Data: client.DataSealed, Continues: []client.CodeHash{two}}, []client.CodeHash{one, two, {}})
 	if d.Data != "sealed" || !slices.Equal(d.Continues, []string{two.String(), one.String(), "project"}) {
 		t.Errorf("deployment = %+v, want the scope sealed, continuing hash two, hash one and the project", d)
 	}
@@ -135,7 +135,7 @@ func TestDeploymentFileRecordsTheDataScope(t *testing.T) {
 func TestFunctionHostIsAURL(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:7401", "localhost:7401", "fn.example", "//fn.example"} {
-		_, err := (&fnFlags{}).newClient(t.Context(), host, functions.Target{})
+		_, err := (&fnFlags{}).newClient(t.Context(), host, client.Target{})
 		if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), "write http:// or https:// before it") {
 			t.Errorf("host %s: got %v, want a usage error about the missing scheme", host, err)
 		}

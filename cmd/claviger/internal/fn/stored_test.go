@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/statefile"
 	"github.com/claviger/claviger/kds/api/releasedtest"
@@ -19,7 +19,7 @@ import (
 // An unknown field in deployment.json is ignored when reading and kept when writing. A later format version is refused.
 func TestDeploymentFileFromALaterRelease(t *testing.T) {
 	t.Parallel()
-	name, hash := filepath.Join(t.TempDir(), deploymentFile), functions.HashCode(nil).String()
+	name, hash := filepath.Join(t.TempDir(), deploymentFile), client.HashCode(nil).String()
 	text := `{"project_id":"` + hash + `","code_hash":"` + hash + `","runtime":"` + simworld.RuntimeImage.Constraint() + `","signed_by":["k"]}`
 	clitest.Write(t, name, text)
 	if to, err := readTarget(&cli.Streams{}, name); err != nil || to.Project.String() != hash || to.Code.String() != hash {
@@ -48,7 +48,7 @@ func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 	t.Parallel()
 	dir, s := filepath.Join(t.TempDir(), "pw"), &cli.Streams{Out: io.Discard, Err: io.Discard}
 	if err := fnInit(s, dir, newProject{
-		runtime: simworld.RuntimeImage.Constraint(), host: "http://127.0.0.1:1", data: functions.DataProject,
+		runtime: simworld.RuntimeImage.Constraint(), host: "http://127.0.0.1:1", data: client.DataProject,
 		codeSetting: "bundle: index.js", files: []files.New{{Name: "index.js", Content: "export const f = 1"}},
 	}); err != nil {
 		t.Fatal(err)
@@ -66,7 +66,7 @@ func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 func TestTheFirstReleaseReadsDeployments(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), deploymentFile)
-	hash := functions.HashCode(nil).String()
+	hash := client.HashCode(nil).String()
 	out, err := files.Open(name)
 	if err != nil {
 		t.Fatal(err)

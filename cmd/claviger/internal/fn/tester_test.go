@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // 'fn test' serves the functions only below a secret path, so that other local programs and web pages cannot call them.
 func TestFunctionsUnderTestAreOnASecretPath(t *testing.T) {
 	t.Parallel()
 	u := &tester{url: "http://127.0.0.1:7/SECRET/"}
-	u.functions.Store(&testedProject{anonymous: &functions.Client{}}) // every call through this client fails, but with the status 200
+	u.functions.Store(&testedProject{anonymous: &client.Client{}}) // every call through this client fails, but with the status 200
 	for path, code := range map[string]int{
 		"/SECRET/add": http.StatusOK, "/add": http.StatusNotFound, "add": http.StatusNotFound, "": http.StatusNotFound, "/SECRE/add": http.StatusNotFound,
 		"/ET/add": http.StatusNotFound, "ET/add": http.StatusNotFound, "/SECRET/more/add": http.StatusNotFound, "//add": http.StatusNotFound,

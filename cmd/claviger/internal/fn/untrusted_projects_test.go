@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
@@ -76,7 +76,7 @@ func TestUntrustedProjectCannotUploadPrivateFiles(t *testing.T) {
 		"plain": true, "app.js": true, "../dist/app.js": true, top + "/dist/app.js": true,
 	} {
 		source, err := (&fnFlags{dir: dir}).loadCode(&cli.Streams{}, &fnProject{Bundle: bundle})
-		if (err == nil) != ok || (ok && functions.HashCode(source.code) != functions.HashCode([]byte(code))) {
+		if (err == nil) != ok || (ok && client.HashCode(source.code) != client.HashCode([]byte(code))) {
 			t.Errorf("load the bundle %s: got %+v, %v; want its code: %t", bundle, source, err, ok)
 		}
 	}

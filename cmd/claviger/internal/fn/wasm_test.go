@@ -11,7 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -20,7 +20,7 @@ import (
 func checkModuleProject(t *testing.T, inGo bool) {
 	var output bytes.Buffer
 	s, f := &cli.Streams{Out: &output, Err: &output}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
-	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: DefaultHost, data: functions.DataProject}
+	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: DefaultHost, data: client.DataProject}
 	if err := p.asModule(inGo); err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +57,7 @@ func TestInitRust(t *testing.T) {
 func TestReadModule(t *testing.T) {
 	t.Parallel()
 	const header = "\x00asm\x01\x00\x00\x00"
-	noise := make([]byte, functions.MostCode)
+	noise := make([]byte, client.MostCode)
 	_, _ = rand.Read(noise)
 	for name, tc := range map[string]struct{ content, begins, fails string }{
 		"small":     {content: header, begins: header},

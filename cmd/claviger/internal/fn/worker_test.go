@@ -14,7 +14,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/sim/simworld"
@@ -32,13 +31,13 @@ func buildProject(t *testing.T, lines, code string) (*fnCode, error) {
 }
 
 // deployProject builds code and deploys it to a runtime in this process, which has the secrets TOKEN and GREETING.
-func deployProject(t *testing.T, lines, code string) (*functions.Client, error) {
+func deployProject(t *testing.T, lines, code string) (*client.Client, error) {
 	t.Helper()
 	built, err := buildProject(t, lines, code)
 	if err != nil {
 		t.Fatal(err)
 	}
-	settings := functions.Settings{Limits: functions.Limits{Time: 3 * time.Second}}
+	settings := client.Settings{Limits: client.Limits{Time: 3 * time.Second}}
 	local, err := startLocal(t.Context(), simworld.RuntimeImage.Constraint(), &fnCode{}, settings)
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +47,7 @@ func deployProject(t *testing.T, lines, code string) (*functions.Client, error) 
 	return local.deploy(t.Context(), "p", built.code, settings)
 }
 
-func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []byte) (*client.Response, string, error) {
+func fetchFrom(t *testing.T, c *client.Client, method, path string, body []byte) (*client.Response, string, error) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, path, bytes.NewReader(body))
 	if err != nil {
@@ -102,13 +101,13 @@ func TestWorker(t *testing.T) {
 		if _, got, err := fetchFrom(t, c, "HEAD", "/url", nil); err != nil || got != "" {
 			t.Errorf("HEAD returns %q, %v; want no body", got, err)
 		}
-		if _, _, err := fetchFrom(t, c, "POST", "/echo", make([]byte, 800_000)); !errors.Is(err, functions.ErrTooLarge) || functions.OutcomeOf(err) != functions.OutcomeNotHappened {
+		if _, _, err := fetchFrom(t, c, "POST", "/echo", make([]byte, 800_000)); !errors.Is(err, client.ErrTooLarge) || client.OutcomeOf(err) != client.OutcomeNotHappened {
 			t.Errorf("POST of an oversized body: got %v, want ErrTooLarge with the outcome not_happened", err)
 		}
 	})
 	t.Run("no line breaks in the head", func(t *testing.T) {
 		for _, path := range []string{"/forged?statusText=a%0Ab", "/forged?value=a%C4%8Ab", "/forged?name=a%0Db"} {
-			if r, _, err := fetchFrom(t, c, "GET", path, nil); !errors.Is(err, functions.ErrResult) {
+			if r, _, err := fetchFrom(t, c, "GET", path, nil); !errors.Is(err, client.ErrResult) {
 				t.Errorf("GET %s = %+v, %v; want ErrResult", path, r, err)
 			}
 		}
@@ -119,7 +118,7 @@ func TestWorker(t *testing.T) {
 			"/spin": "deadline_exceeded", "/endless": "limits.result", "/large": "limits.result",
 			"/pending": "promise_never_settles",
 		} {
-			if r, _, err := fetchFrom(t, c, "DELETE", path, nil); r != nil || !errors.As(err, new(*functions.CallError)) || !strings.Contains(err.Error(), want) {
+			if r, _, err := fetchFrom(t, c, "DELETE", path, nil); r != nil || !errors.As(err, new(*client.CallError)) || !strings.Contains(err.Error(), want) {
 				t.Errorf("DELETE %s = %v, %v; want only a CallError with %q", path, r, err, want)
 			}
 		}
@@ -272,13 +271,13 @@ func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
 func TestEnvIsPartOfTheCode(t *testing.T) {
 	t.Parallel()
 	const code = `export default { fetch() {} }`
-	hashes := map[functions.CodeHash]bool{}
+	hashes := map[client.CodeHash]bool{}
 	for _, lines := range []string{"", "worker: true", "env: {}", "env: {A: kv, B: x}", "env: {B: x, A: kv}", "env: {A: 'kv', B: x}", "env: {A: kv, B: y}"} {
 		built, err := buildProject(t, lines, code)
 		if err != nil {
 			t.Fatal(err)
 		}
-		hashes[functions.HashCode(built.code)] = true
+		hashes[client.HashCode(built.code)] = true
 	}
 	if len(hashes) != 5 {
 		t.Errorf("got %d code hashes, want 5: only equivalent settings may share one", len(hashes))

@@ -25,7 +25,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -273,7 +273,7 @@ func startOurWorker(t *testing.T, origin string) sendRequest {
 	if err != nil {
 		t.Fatal(err)
 	}
-	settings := functions.Settings{Fetch: []string{origin}, Limits: functions.Limits{Time: time.Minute}}
+	settings := client.Settings{Fetch: []string{origin}, Limits: client.Limits{Time: time.Minute}}
 	local, err := startLocal(t.Context(), simworld.RuntimeImage.Constraint(), built, settings)
 	if err != nil {
 		t.Fatal(err)

@@ -63,8 +63,8 @@ func newProject(wl *workload) program {
 	return p
 }
 
-func registersOf(keys *workloadkeys.Keys, prefix string) func(functions.ProjectID) persist.Register {
-	return func(id functions.ProjectID) persist.Register { return must(keys.Register(prefix + id.String())) }
+func registersOf(keys *workloadkeys.Keys, prefix string) func(fnclient.ProjectID) persist.Register {
+	return func(id fnclient.ProjectID) persist.Register { return must(keys.Register(prefix + id.String())) }
 }
 
 // startHost assembles a host as cmd/internal/fnd does, but without the JavaScript engine: that takes a second to start.
