@@ -215,7 +215,7 @@ func TestUnreadRepliesHoldNoPermit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := h.Deploy(t.Context(), id, sealed); err != nil {
+		if _, err := h.deploy(t.Context(), id, sealed); err != nil {
 			t.Fatal(err)
 		}
 		client := func(c net.Conn) *fnclient.Client {

@@ -63,7 +63,7 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 				t.Fatal(err)
 			}
 			deliver := func() error {
-				reply, err := w.host.Deploy(t.Context(), w.projectID("p"), sealed)
+				reply, err := w.host.deploy(t.Context(), w.projectID("p"), sealed)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -109,7 +109,7 @@ func TestDeployAnewNeedsTheOwnersFreshOrder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := to.host.Deploy(t.Context(), w.projectID("p"), sealed)
+		reply, err := to.host.deploy(t.Context(), w.projectID("p"), sealed)
 		if err != nil {
 			t.Fatal(err)
 		}

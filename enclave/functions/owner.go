@@ -15,12 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Deploy answers one encrypted deployment, and reports errors as Call does. The code is deployed only if it loads, and if the
+// deploy answers one encrypted deployment, and reports errors as Call does. The code is deployed only if it loads, and if the
 // project's owner has signed it for this runtime with a higher sequence number than the last one.
-func (h *Host) Deploy(ctx context.Context, id client.ProjectID, sealed []byte) ([]byte, error) {
-	return h.deploy(ctx, wire.ProjectID(id), sealed)
-}
-
 func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]byte, error) {
 	body, sealer, err := h.keys.OpenRequest(ctx, wire.DeployInfo(h.cfg.Runtime, id), sealed)
 	if err != nil {

@@ -2,12 +2,6 @@ package egress
 
 import "github.com/claviger/claviger/enclave/functions/internal/allowlist"
 
-// MaxOrigins is the largest number of entries in a list.
-const MaxOrigins = allowlist.MaxOrigins
-
-// ErrList reports a malformed list. The message names the entry and says how to correct it.
-var ErrList = allowlist.ErrList
-
 // List holds the origins that a project may call. The zero List allows none. Its method Strings returns the canonical form.
 type List = allowlist.List
 

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
+
+	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 func TestParseList(t *testing.T) {
@@ -46,11 +48,11 @@ func TestParseList(t *testing.T) {
 		"https://010.0.0.1": "invalid host name", "https://[127.0.0.1]": "brackets", "https://[::1": "brackets", "https://[fe80::1%eth0]": "brackets",
 		"https://" + strings.Repeat("a", 64) + ".example": "invalid host name", "https://" + strings.Repeat("a.", 130) + "example": "invalid host name",
 	} {
-		if l, err := ParseList([]string{"https://good.example", text}); !errors.Is(err, ErrList) || !strings.Contains(err.Error(), want) || l.Strings() != nil {
+		if l, err := ParseList([]string{"https://good.example", text}); !errors.Is(err, allowlist.ErrList) || !strings.Contains(err.Error(), want) || l.Strings() != nil {
 			t.Errorf("%q: %v, %v; want ErrList with %q", text, l, err, want)
 		}
 	}
-	if _, err := ParseList(slices.Repeat([]string{"https://a.example"}, MaxOrigins+1)); !errors.Is(err, ErrList) {
+	if _, err := ParseList(slices.Repeat([]string{"https://a.example"}, allowlist.MaxOrigins+1)); !errors.Is(err, allowlist.ErrList) {
 		t.Errorf("too many entries: %v, want ErrList", err)
 	}
 }

@@ -205,14 +205,8 @@ func (st *callState) evalFunction(ctx context.Context, env *environment, f value
 // Exports returns the names that Call accepts, sorted.
 func (p *Program) Exports() []string { return slices.Clone(p.exports) }
 
-// Logs returns what the bundle logged while it was evaluated.
-func (p *Program) Logs() []LogLine { return slices.Clone(p.logs) }
-
 // Size returns the number of bytes that the program's snapshot and compiled module occupy.
 func (p *Program) Size() int { return p.snap.size() + p.codeSize }
-
-// Limits returns the limits of the program's calls.
-func (p *Program) Limits() Limits { return p.limits }
 
 // Close frees the program's idle instances. Running calls finish normally, and later calls still work, but are slower. The
 // program's compiled module, if any, becomes idle, and a later load may reuse it.

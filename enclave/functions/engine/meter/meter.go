@@ -57,16 +57,6 @@ type Correction struct {
 	Old, New []byte // the bytes of Old must occur exactly once in the functions of the module
 }
 
-// Rewrite validates and instruments a build of the JavaScript engine. It returns ErrModule for anything that it does
-// not fully understand. The resulting module can call the added imports through its table, so use [RewriteForeign] for
-// untrusted code.
-func Rewrite(wasm []byte) (*Result, error) {
-	if _, err := parseAndValidate(wasm); err != nil {
-		return nil, err
-	}
-	return RewriteCorrected(wasm, nil)
-}
-
 // RewriteCorrected applies the corrections to the JavaScript engine and instruments the result. It does not validate
 // the input, which must therefore be a pinned module.
 func RewriteCorrected(wasm []byte, corrections []Correction) (*Result, error) {
