@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"

@@ -8,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
-
-	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
 func TestParseList(t *testing.T) {
