@@ -80,3 +80,23 @@ func TestLeaderWhoseDiskIsSlowStays(t *testing.T) {
 		}
 	})
 }
+
+// The entry that tests the new quorum is synced twice in a row, which takes longer than one request may.
+func TestSlowDisksAllowAPromotion(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		net := newTestNet()
+		a, b := net.startCluster(t, "a")[0], net.startNode(t, "b")
+		_, prev := a.Members()
+		index, err := a.AddNonvoter(t.Context(), b.id, b.addr, prev)
+		if err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "b follows", func() bool { return b.AppliedIndex() >= index })
+		a.archive.delaySyncs(1800 * time.Millisecond)
+		b.archive.delaySyncs(300 * time.Millisecond)
+		if _, err := a.AddVoter(t.Context(), b.id, b.addr, index); err != nil {
+			t.Errorf("promote a node beside a slow disk: %v", err)
+		}
+	})
+}

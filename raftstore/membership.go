@@ -135,7 +135,8 @@ func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) erro
 	if !ok {
 		return s.translateError(raft.ErrNotLeader)
 	}
-	limit := time.NewTimer(min(s.cfg.Timeouts.RPC, enqueueTimeoutFor(ctx)))
+	// The leader and a follower write one after the other, so slow disks need longer than one request may take.
+	limit := time.NewTimer(min(max(s.cfg.Timeouts.RPC, s.cfg.Timeouts.Disk), enqueueTimeoutFor(ctx)))
 	defer limit.Stop()
 	// A promotion to an odd number of voters leaves the quorum's size unchanged, so it cannot take a quorum away. It may even
 	// restore one, and the new voter would then get no entry beforehand; see holdBackFrom.
