@@ -470,6 +470,11 @@ func (a *admissions) removeSuperseded(ctx context.Context, slot string) (index u
 		if !superseded || voterOfOtherSlot {
 			continue
 		}
+		// This node was elected after another leader had admitted its successor. If it appended its own removal and was then
+		// deposed, it would neither campaign nor vote for the shorter logs of the others.
+		if m.ID == a.replica.id {
+			return 0, a.slots.yieldLeadership(ctx)
+		}
 		index, err = s.Remove(ctx, m.ID, index)
 		if err != nil {
 			return 0, err

@@ -53,7 +53,8 @@ func (s *slots) checkClaim(ctx context.Context, slot string, joiner, platform [3
 		return err
 	}
 	if holder.ServerID == s.replica.id {
-		return s.yieldOwnSlot(ctx, holder)
+		s.raiseCloneAlarm(holder)
+		return s.yieldLeadership(ctx)
 	}
 	s.life.work.Go(func() { s.probeForClone(holder) }) // in the background, because the old address may never answer
 	return nil
@@ -112,10 +113,9 @@ func (s *slots) raiseCloneAlarm(m state.Member) {
 		"claimed", m.Slot, "alive_incarnation", m.Incarnation)
 }
 
-// yieldOwnSlot handles a claim on the leader's own slot. Leadership first goes to another voter, which then admits the new
-// boot.
-func (s *slots) yieldOwnSlot(ctx context.Context, own state.Member) error {
-	s.raiseCloneAlarm(own)
+// yieldLeadership handles a claim on the leader's own slot, and always returns a refusal. Leadership first goes to another voter,
+// which then admits the new boot.
+func (s *slots) yieldLeadership(ctx context.Context) error {
 	if err := s.replica.store.Load().TransferLeadership(ctx); err != nil {
 		return &frame.Refusal{Retry: true, Text: "the slot's current boot is the leader, and no other node can take over; stop it first"}
 	}

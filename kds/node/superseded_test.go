@@ -168,6 +168,30 @@ func TestSupersededVoterIsNotToldItWasRemoved(t *testing.T) {
 	})
 }
 
+// The older boot of a slot is elected in the middle of its successor's admission.
+func TestSupersededLeaderDoesNotRemoveItself(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.startNodes("a", "b", "c")
+		nodes := s.leaderFirst()
+		old := nodes[1]
+		s.halfAdmittedBoot(old.slot, nodes[0])
+		if err := nodes[0].replica.store.Load().TransferLeadershipTo(t.Context(), old.ServerID()); err != nil {
+			t.Fatal(err)
+		}
+		if s.awaitLeader() != old {
+			t.Fatal("the older boot was not elected")
+		}
+		if _, err := old.admissions.removeSuperseded(t.Context(), old.slot); err == nil || !refusalOf(err).Retry {
+			t.Errorf("got %v, want a refusal that lets the joiner try again", err)
+		}
+		if leader := s.awaitLeader(); leader == old || countVoters(leader) != 3 {
+			t.Errorf("%s leads %d voters, want another node and 3", leader.slot, countVoters(leader))
+		}
+	})
+}
+
 // The host impersonates a peer, and sends the refusal that would make a superseded boot exit. The node does not accept it.
 func TestForgedRemovalIsIgnored(t *testing.T) {
 	t.Parallel()

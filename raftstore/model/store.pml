@@ -342,6 +342,14 @@ inline append(l, what)
 #define REMOVED_FIRST(l) (arm[l] == 0)
 #endif
 
+#ifdef M_LEADER_REMOVES_ITSELF
+#define YIELDS(l) false
+#elif defined(ELECTABLE)
+#define YIELDS(l) HAS(arm[l], l)	/* rule: a superseded leader leaves its removal to another */
+#else
+#define YIELDS(l) false
+#endif
+
 #ifdef M_NONVOTER_VOTES
 #define ELECTORS(c) (V[c] | N[c])
 #else
@@ -592,7 +600,8 @@ inline proceed(l)
 #ifdef M_SWAP
 		:: BASED(l) -> h5 = aj[l]; endadmission(l); append(l, SWAP(h5))
 #else
-		:: BASED(l) && !REMOVED_FIRST(l) ->
+		:: BASED(l) && YIELDS(l) -> endadmission(l)
+		:: BASED(l) && !YIELDS(l) && !REMOVED_FIRST(l) ->
 			h5 = 0;
 			do
 			:: !HAS(arm[l], h5) -> h5++
