@@ -1,13 +1,11 @@
 package kds
 
 import (
-	"context"
 	"fmt"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/cache"
-	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/evidence"
@@ -38,8 +36,9 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	if err != nil {
 		return condition{}, err
 	}
-	if err := found.checkOpen(); err != nil {
-		return condition{}, err
+	if found.closed { // clients wait for the end of this refusal, as they do in an outage
+		return condition{}, api.NewProblem(api.CodeClosed, fmt.Sprintf("a recovery has lost entries, perhaps a revocation, so the policy is "+
+			"closed until its approvers have run 'claviger repair %s' with their --key and --cluster", found.policy.Name))
 	}
 	return found, nil
 }
@@ -64,15 +63,6 @@ func (s *Service) inspectCondition(c policy.Constraint) (condition, error) {
 	return found, err
 }
 
-// checkOpen refuses a closed policy. Clients wait for the end of this refusal, as they do in an outage.
-func (c *condition) checkOpen() error {
-	if !c.closed {
-		return nil
-	}
-	return api.NewProblem(api.CodeClosed, fmt.Sprintf("a recovery has lost entries, perhaps a revocation, so the policy is closed "+
-		"until its approvers have run 'claviger repair %s' with their --key and --cluster", c.policy.Name))
-}
-
 // rulesOf returns the rules of a policy's document in force. They include the minimum security versions that apply to the
 // policy: Policy.Held returns these versions, and Rules.Above adds them to the rules.
 func (s *Service) rulesOf(p *state.Policy) (*govern.Rules, error) {
@@ -95,27 +85,6 @@ func (c *condition) checkEvidence(v *attest.Verified, now time.Time) error {
 		return c.constraint.Check(v, now)
 	}
 	return c.rules.Admit(v, now)
-}
-
-// checkSender refuses evidence that does not satisfy the condition. Routes call Service.authorizeSender, which also checks the machine.
-//
-// It also exempts the connection from the limits for unknown clients, if a policy checks the sender's whole code and not only its
-// firmware. A constraint gives no exemption, because anybody can write one. A debug enclave gets no exemption, because the host
-// can change its code.
-func (c *condition) checkSender(ctx context.Context, a *evidence.Assessment) error {
-	v := a.Verified()
-	if err := c.checkEvidence(v, a.Now()); err != nil {
-		return c.withSender(err, a, nil)
-	}
-	if c.policy == nil {
-		return nil
-	}
-	connection := httpserver.GuestOf(ctx)
-	// Bounded means that the limits still apply to the connection. Knows means that the policy checks the whole code.
-	if connection.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
-		connection.Exempt()
-	}
-	return nil
 }
 
 // evidenceChecker returns checkEvidence as a function that the caller may store. The function does not keep the policy's history in

@@ -32,18 +32,6 @@ func (s *Service) checkMachine(a *evidence.Assessment) error {
 	}}}
 }
 
-// authorizeSender refuses evidence that comes from an unlisted machine, or does not satisfy the condition.
-func (s *Service) authorizeSender(ctx context.Context, c *condition, a *evidence.Assessment) error {
-	if err := s.checkMachine(a); err != nil {
-		return c.withSender(err, a, nil)
-	}
-	if err := c.checkSender(ctx, a); err != nil {
-		return err
-	}
-	s.seenMachines.note(a)
-	return nil
-}
-
 // replicateCollateral commits the collateral of an authorized sender, unless the cluster has it already. The assessment then gets
 // a version from after the decision. So this node catches up, and checks the machine again.
 func (s *Service) replicateCollateral(ctx context.Context, c *condition, a *evidence.Assessment, epoch uint64) error {
