@@ -7,7 +7,6 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/evidence"
 )
 
 // Verify checks evidence for the handshake of a channel. The evidence must be genuine, and bound to the channel of ev.Binding.
@@ -25,11 +24,9 @@ func (s *Service) verifyEvidence(ctx context.Context, ev api.Evidence) (*attest.
 	if _, _, err := s.checkedView(); err != nil {
 		return nil, err
 	}
-	a, err := s.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
+	const mayBeKeyBound = true // a handshake grants nothing
+	a, _, err := s.authenticate(ctx, &ev, mayBeKeyBound)
 	if err != nil {
-		return nil, err
-	}
-	if err := checkChannelOrKeyBinding(a.Verified().Claims(), &ev); err != nil {
 		return nil, err
 	}
 	return a.Verified(), nil
@@ -37,15 +34,6 @@ func (s *Service) verifyEvidence(ctx context.Context, ev api.Evidence) (*attest.
 
 // ErrBinding means that the evidence is not bound to this channel.
 var ErrBinding = errors.New("kds: the evidence is not bound to this channel")
-
-// checkChannelOrKeyBinding is like checkBinding, but it also accepts evidence that is bound to a TLS key. The caller must run
-// condition.checkKeyBoundAllowed before it grants anything to such evidence.
-func checkChannelOrKeyBinding(claims attest.Claims, ev *api.Evidence) error {
-	if ev.KeyBound() {
-		return checkBinding(claims, ev.KeyBinding)
-	}
-	return checkBinding(claims, ev.Binding)
-}
 
 // checkBinding refuses evidence whose report data differs from the given value, which the channel's handshake supplies. It always
 // refuses a value of all zeros.
