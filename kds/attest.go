@@ -125,11 +125,7 @@ func (s *Service) applyConstraint(verdict api.Verdict, a *evidence.Assessment, c
 			return api.Verdict{}, ear.Policy{}, err
 		}
 	}
-	denial := s.checkMachine(a)
-	isListed := denial == nil
-	if isListed {
-		denial = condition.checkEvidence(a.Verified(), verdict.Time)
-	}
+	isListed, denial := s.checkWorkload(&condition, a) // and not authorize, because the evidence need not be the caller's own
 	result, err := earPolicyOf(c, denial)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
