@@ -216,10 +216,13 @@ func (b *boot) stepAdmission() (string, error) {
 			}
 			return fmt.Sprintf("promotes boot %d", next.number), err
 		}
-		if old.ID == b.id {
-			return "leaves its own removal to another leader", b.TransferLeadership(w.stepContext())
-		}
 		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // only one slot at a time may lack its voter
+			if old.ID == b.id {
+				if b.TransferLeadership(w.stepContext()) != nil {
+					continue // as for a refused removal
+				}
+				return "leaves its own removal to another leader", nil
+			}
 			done := w.notePlannedConfig(slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return m.ID == old.ID }))
 			_, err := b.Remove(w.stepContext(), old.ID, at)
 			done(err)
