@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/raftstore"
 )
 
 const migrationGuide = "../../docs/how-to/vm-migration.md"
@@ -85,6 +87,18 @@ var migrationEvents = map[string]migrationEvent{
 		s.restore(s.fromSurvivors(s.down, []*runningNode{s.vm("c").node}, nil))
 		s.startVMs("c:c")
 	}},
+	"One of four nodes has stopped cleanly, and another then crashes": {slots: "a b c d", run: func(s *migrationSite) {
+		s.stopVMs("d")
+		s.crashVMs(s.awaitLeader().slot)
+		s.startVMs("d:d")
+		for _, v := range s.vms {
+			if v.node == nil {
+				s.startVMs(v.slot + ":new")
+			}
+		}
+	}},
+	"One node's disk has failed or stalls, and another node then stops cleanly":          {run: stopBesideAFailedDisk},
+	"All nodes reboot at once, and the first to return crashes before it has taken over": {run: crashBeforeTakingOver},
 	"The only voter crashes": {run: func(s *migrationSite) {
 		s.stopVMs("a", "b")
 		s.crashVMs("c")
@@ -134,6 +148,50 @@ var migrationEvents = map[string]migrationEvent{
 		s.startVMs("a:new-a", "b:c", "c:b")
 		s.restore(s.recoveryFromDisks(s.down))
 	}},
+}
+
+func stopBesideAFailedDisk(s *migrationSite) {
+	disk := newBreakableDisk()
+	s.stopVMs("a")
+	cfg := s.configOf(s.vm("a"))
+	cfg.Archive = func(string, raftstore.ServerID) (raftstore.Archive, error) { return disk, nil }
+	s.boot(s.vm("a"), cfg)
+	s.settle()
+	disk.fails.Store(true)
+	s.stopVMs("b")
+	s.startVMs("b:b")
+	s.callPerson()
+	s.startVMs("a:a")
+}
+
+// muteDialer opens no Raft channel, so its node follows a leader, but cannot win an election.
+type muteDialer struct{}
+
+func (muteDialer) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error) {
+	return nil, errCut
+}
+
+func crashBeforeTakingOver(s *migrationSite) {
+	s.stopVMs("a", "b")
+	last := s.vm("c").node
+	last.stop()
+	first, err := New(s.configOf(s.vm("a")))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	first.openStore = func(cfg raftstore.Config) (*raftstore.Store, error) {
+		cfg.Dialer = muteDialer{}
+		return raftstore.Open(cfg)
+	}
+	s.vm("a").node = s.runNode(first)
+	s.awaitReady(s.vm("a").node)
+	s.crashVMs("a")
+	if !s.hadOutage || len(last.done) > 0 {
+		s.t.Error("want an outage while the last voter still runs")
+	}
+	s.stopVMs("c")
+	s.startVMs("a:a", "b:b", "c:c")
+	s.restore(s.recoveryFromDisks(s.down))
 }
 
 // migrateLive changes the machine under a running follower. That node and the leader must both raise the alarm.
