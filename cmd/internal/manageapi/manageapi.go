@@ -8,6 +8,7 @@ import (
 	"crypto/sha512"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"regexp"
 	"time"
 
@@ -89,7 +90,7 @@ type Status struct {
 	Unfinished bool     `json:"unfinished,omitempty"` // a bootstrap was ordered, and its cluster has never served
 	Rehearsed  api.ID   `json:"rehearsed,omitzero"`   // the cluster whose roots the last rehearsal decrypted
 	Log        []string `json:"log,omitempty"`        // the last lines of the log
-	Revision   uint64   `json:"revision,omitempty"`   // a key node's api.KnownRevision; 0 up to release 0.12.0
+	Revision   uint64   `json:"revision,omitempty"`   // a key node's api.KnownRevision
 
 	// Only the management port sends the remaining fields.
 	Kind     string    `json:"kind,omitempty"` // KindNode or KindFunctions
@@ -104,6 +105,15 @@ type Status struct {
 	Access   Access            `json:"access,omitempty"`
 	Files    map[string]api.ID `json:"files,omitempty"`   // SHA-256 of each file on the disk that a Stage can write
 	Started  map[string]api.ID `json:"started,omitempty"` // the value that Files had when the daemon last loaded its configuration
+}
+
+// CheckNodeRevision refuses a key node that is too old for this command. Such a node would ignore settings that it does not know,
+// such as the lists of machines. The status must come from an attested connection.
+func (s *Status) CheckNodeRevision() error {
+	if s.Revision < api.RevisionMachines {
+		return errors.New("its release is too old for this command: " + api.UpgradeStep)
+	}
+	return nil
 }
 
 // Order is a request that tells a node to stop, write the given files, and start again in the requested state. A file whose

@@ -81,7 +81,7 @@ type Snapshot struct {
 	Current  bool     `json:"current"` // a quorum has confirmed that the node had all committed entries
 	Files    []Hashed `json:"files"`
 	// Index is a Raft index that the files reach. If Current is set, it covers every write that was acknowledged before
-	// the request. Nodes up to release 0.12.0 omit it.
+	// the request.
 	Index uint64 `json:"index,omitempty"`
 }
 

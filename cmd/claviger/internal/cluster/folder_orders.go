@@ -48,13 +48,17 @@ func (t *Folder) NodePolicy() ([]string, error) {
 	return m.NodePolicy, nil
 }
 
-// VerifyNode attests a node against the node policy, and against the folder's list of machines.
+// VerifyNode attests a node against the node policy, and against the folder's list of machines. It also refuses a node whose
+// release is too old to be configured.
 func (t *Folder) VerifyNode(ctx context.Context, n *FolderNode) error {
 	listed, err := clusterspec.ListedMachines(t.Dir, t.Spec)
 	if err != nil {
 		return err
 	}
-	return t.verifyNodeOn(ctx, n, nodepolicy.Listed(listed.Nodes.Machines()))
+	if err := t.verifyNodeOn(ctx, n, nodepolicy.Listed(listed.Nodes.Machines())); err != nil {
+		return err
+	}
+	return n.checkRevision(ctx, t.Timeout)
 }
 
 // verifyNodeOn attests a node on one of the machines. The node must also agree with its node.yaml about whether it is

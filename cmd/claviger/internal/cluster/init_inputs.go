@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -57,13 +56,12 @@ type machine struct {
 	MachineID  api.ID `json:"machine_id"` // zero if an early release has written the file
 
 	origin  string   // the file or the address
-	isOld   bool     // the node runs a release without lists of machines
 	process [64]byte // identifies the daemon that has answered; set only by queryMachine
 }
 
 // readMachine reads the saved output of 'claviger here'. It returns an error if no node could run on that machine.
 func readMachine(s *cli.Streams, file string) (m machine, err error) {
-	rows, err := readOutput(s, file, &m, "machine", "verified", "constraint", "nodes", "id of machine", "id in audits")
+	rows, err := readOutput(s, file, &m, "machine", "verified", "constraint", "nodes", "id of machine")
 	if err != nil {
 		return m, err
 	}
@@ -72,7 +70,7 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 		m.Verified = strings.HasPrefix(rows["verified"], "yes")
 		m.NoNodes = rows["nodes"] != "" // this row is printed only if the machine cannot run nodes
 		m.Constraint = rows["constraint"]
-		m.MachineID, _ = api.ParseID(cmp.Or(rows["id of machine"], rows["id in audits"])) // the second is of release 0.13.0
+		m.MachineID, _ = api.ParseID(rows["id of machine"])
 	}
 	switch {
 	case !m.Verified:
@@ -101,15 +99,13 @@ func (f *initFlags) queryMachine(ctx context.Context, s *cli.Streams, address, d
 		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and specify one with --constraint",
 			address, view.Unnamed)
 	}
-	status, err := c.AwaitStatus(ctx, defaultNodeTimeout, FailIfServing, AnyStatus) // unlike view.Status, this one is authenticated
-	if err != nil {
+	if err := c.checkRevision(ctx, defaultNodeTimeout); err != nil {
 		return machine{}, err
 	}
 	return machine{
 		Simulated:  view.Simulated,
 		Constraint: view.Constraint,
 		MachineID:  view.MachineID,
-		isOld:      status.Revision < api.RevisionMachines,
 		process:    *c.pinned.Load(),
 	}, nil
 }

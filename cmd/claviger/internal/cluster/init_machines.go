@@ -43,8 +43,6 @@ func (plan *bootstrapPlan) whyNoListIsPossible() string {
 		return "the machines have no ids of their own, because a cloud provider's key signs their evidence"
 	case !plan.knowsAllMachines() && plan.image.IsZero():
 		return "the machines of some nodes are unknown; give --from-nodes, or one file of --here for each node"
-	case slices.ContainsFunc(plan.reported, func(m machine) bool { return m.isOld }):
-		return "a node runs release 0.13.0 or earlier, which has no lists of machines"
 	}
 	return ""
 }

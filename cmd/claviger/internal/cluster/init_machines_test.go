@@ -26,7 +26,6 @@ func TestInitListsMachinesWhereThatFits(t *testing.T) {
 		"simulated":         {plan: bootstrapPlan{reported: three, World: "world.json"}, want: "\n#machines:"},
 		"Azure":             {plan: bootstrapPlan{reported: three, NodePolicy: []string{"SNP:ab PCR4:cd"}}, want: "\n#machines:"},
 		"AWS":               {plan: bootstrapPlan{reported: three, NodePolicy: []string{"NITROTPM:ab"}}},
-		"an old node":       {plan: bootstrapPlan{reported: append([]machine{{isOld: true}}, three...), overNetwork: true}},
 		"Google": {
 			flags: initFlags{image: clusterspec.Image{Firmware: []string{"a.binarypb"}}},
 			plan:  bootstrapPlan{reported: three},

@@ -225,6 +225,19 @@ func (c *MachineClient) AwaitStatus(
 	}
 }
 
+// checkRevision refuses an attested node whose release is too old. It asks again, because a status from before the attestation is
+// not authenticated.
+func (c *MachineClient) checkRevision(ctx context.Context, timeout time.Duration) error {
+	status, err := c.AwaitStatus(ctx, timeout, FailIfServing, AnyStatus)
+	if err != nil {
+		return err
+	}
+	if err := status.CheckNodeRevision(); err != nil {
+		return fmt.Errorf("%s: %w", c.Address, err)
+	}
+	return nil
+}
+
 // AnyStatus makes AwaitStatus return as soon as the node answers.
 func AnyStatus(*manageapi.Status) bool { return true }
 

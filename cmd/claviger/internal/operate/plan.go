@@ -12,7 +12,9 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // step is one action of a plan. The first line of its text is the title, and any further lines are details.
@@ -52,9 +54,8 @@ func (a *applier) makePlan(ctx context.Context, isFirstRound bool) (p *plan, err
 	if err != nil {
 		return nil, errors.Join(err, problemsOf(p.nodes))
 	}
-	quorumIsLost := p.view.Majority != nil && !*p.view.Majority // Majority is set only if there is no leader
-	if p.view.Ended || quorumIsLost {
-		return nil, errors.Join(fmt.Errorf("the cluster has no quorum. Stop no node that still runs, and see %s", connect.RecoveryPage), problemsOf(p.nodes))
+	if err := p.checkCluster(); err != nil {
+		return nil, err
 	}
 	if err := p.excludeUnlisted(); err != nil {
 		return nil, err
@@ -81,6 +82,20 @@ func (a *applier) makePlan(ctx context.Context, isFirstRound bool) (p *plan, err
 	// 4. Restarts come last, because only they put the quorum at risk.
 	p.planStarts(p.functionHosts())
 	return p, errors.Join(filesErr, p.planRestarts())
+}
+
+// checkCluster refuses a cluster that no plan may change.
+func (p *plan) checkCluster() error {
+	quorumIsLost := p.view.Majority != nil && !*p.view.Majority // Majority is set only if there is no leader
+	if p.view.Ended || quorumIsLost {
+		return errors.Join(fmt.Errorf("the cluster has no quorum. Stop no node that still runs, and see %s", connect.RecoveryPage), problemsOf(p.nodes))
+	}
+	// A new node learns the level only after it has replaced its predecessor, and then serves nothing. A usage error also
+	// stops sendWithoutCluster.
+	if err := api.CheckLevel(p.view.Level); err != nil {
+		return cli.Usagef("%v.\nIf a lost member keeps the level down, remove it with 'claviger cluster remove'", err)
+	}
+	return nil
 }
 
 // releaseFirstNode completes a bootstrap. The first node waits in the state Holding until it is told to serve.

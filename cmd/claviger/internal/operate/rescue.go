@@ -22,7 +22,8 @@ func (a *applier) sendWithoutCluster(ctx context.Context, planErr error) error {
 	knowsTimeServers := a.hasFile(clusterspec.File) // a guessed cluster.yaml has none, and would erase those of the machines
 	var steps []step
 	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
-		if m.problem != nil || !m.authorized {
+		isOldNode := !m.Functions && m.status.CheckNodeRevision() != nil
+		if m.problem != nil || !m.authorized || isOldNode {
 			continue
 		}
 		all, err := a.filesOf(m.Machine, api.ID{})

@@ -149,7 +149,7 @@ func memberOf(view *clusterstatus.View, slot string) api.Member {
 	return api.Member{}
 }
 
-var errUnmanaged = errors.New("it serves, but its management API does not answer. Open that port in the firewall, or update an image of release 0.9 or earlier")
+var errUnmanaged = errors.New("it serves, but its management API does not answer. Open that port in the firewall")
 
 // machine is the result of inspecting one machine. Attested may be used only if problem is nil.
 type machine struct {
@@ -249,6 +249,9 @@ func (s *site) inspectMachine(ctx context.Context, described clusterspec.Machine
 	if m.problem == nil && m.Simulated != (s.spec.Sim != nil) {
 		m.Attested = nil
 		m.problem = errors.New("a cluster cannot mix simulated and real machines")
+	}
+	if m.problem == nil && !m.Functions {
+		m.problem = m.Status.CheckNodeRevision()
 	}
 	return m
 }

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
@@ -162,21 +161,11 @@ func (f *returnFlags) readsStandardInput() bool {
 	return slices.ContainsFunc(slices.Concat(f.shares, f.shareKeys), func(name string) bool { return name == "-" || name == "/dev/stdin" })
 }
 
-// checkTargetMayRecover refuses an unlisted or removed machine before it gets the join key, and a node that is too old for the lists.
+// checkTargetMayRecover refuses an unlisted or removed machine before it gets the join key.
 func (r *restorer) checkTargetMayRecover(ctx context.Context) error {
 	if err := r.VerifyNode(ctx, r.target); err != nil {
 		return err
 	}
-	if _, err := r.confirmMachines(r.Streams, r.file.ClusterID, r.Spec.Listed); err != nil {
-		return err
-	}
-	status, err := r.target.AwaitStatus(ctx, r.Timeout, cluster.FailIfServing, cluster.AnyStatus)
-	if err != nil {
-		return err
-	}
-	if r.Spec.Listed.Lists() != nil && !r.rehearse && status.Revision < api.RevisionMachines {
-		return errors.New("it runs release 0.13.0 or earlier, which cannot enforce the machines section of cluster.yaml. " +
-			"Boot it with a current image. If the cluster never had lists, you can also delete that section")
-	}
-	return nil
+	_, err := r.confirmMachines(r.Streams, r.file.ClusterID, r.Spec.Listed)
+	return err
 }

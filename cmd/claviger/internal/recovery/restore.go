@@ -219,10 +219,6 @@ func (r *restorer) openEpoch(ctx context.Context) error {
 		}
 	}
 	if status.Awaits == node.RecoveryApprovalsFile {
-		if status.Revision == 0 {
-			r.Streams.Notice("warning: the recovering node runs release 0.12.0 or earlier. It does not report the voters, " +
-				"so they are inferred from the slots, and it cannot tell a torn write from damage")
-		}
 		status, err = r.answerEnclave(ctx, status, r.signStatement)
 		if errors.Is(err, cluster.ErrServing) {
 			// The node waits only briefly for its files to be collected, and is already serving. The snapshot at the end
