@@ -170,7 +170,7 @@ func testKillDuringMigration(t *testing.T) {
 	}()
 	s.waitFor(t, "the long call runs", func() bool { return strings.Contains(s.getAdmin("fn-0", "/status"), `"function":"spin"`) })
 
-	command := s.StartDaemon("the host now uses the database", "claviger", "store", "move", "data/fn-0", database, "--without-policy")
+	command := s.StartDaemon("the host now uses the database", "claviger", "store", "move", "data/fn-0", database)
 	s.waitFor(t, "all other projects have moved", func() bool { return len(s.filesOf("project-*.a")) == 1 })
 	s.awaitCalls(t, &calls)
 	s.setHost("fn-0", "")

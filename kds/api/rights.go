@@ -85,8 +85,7 @@ type TeamUse struct {
 	Rights TeamRights `json:"rights,omitzero" since:"12"`
 	Used   uint64     `json:"used,omitempty" since:"12"` // bytes
 
-	// Policies is the limit of the team's policies. It is nil if the node is too old to report it. Members and Created are then
-	// unknown too.
+	// Policies is the limit of the team's policies. The client refuses a reply without it.
 	Policies *uint64  `json:"policies,omitempty" since:"17"`
 	Created  uint64   `json:"created,omitempty" since:"17"` // the policies that count against the limit
 	Members  []string `json:"members,omitempty" since:"17"` // public SSH keys as in a .pub file, without comments

@@ -23,8 +23,7 @@ import (
 // first connects to the joiner's peer address. The process there must prove that it has the joiner's key, and that it can
 // write its archive (the Raft log on disk).
 //
-// A joiner that can give the proof attaches this label to its evidence. Members of older builds ignore the label. Without
-// the label, the leader only checks that the address accepts connections.
+// A joiner attaches this label to its evidence, because a leader of release 0.14.0 asks for the proof only then.
 const reachLabel = "claviger/reach/v1"
 
 // witnessLabel follows reachLabel if the caller only asks which boot has the address. The joiner then needs no archive. Older
@@ -53,16 +52,13 @@ func checkJoinerReachable(ctx context.Context, cfg *Config, c *ratls.Conn, addr 
 	return fmt.Errorf("%w: %w", &frame.Refusal{Retry: true, Text: text}, err)
 }
 
-// probeJoiner connects to addr. If the joiner on the channel c has announced reachLabel, it must also prove its key there.
+// probeJoiner connects to addr. The joiner on the channel c must prove its key there.
 func probeJoiner(ctx context.Context, cfg *Config, c *ratls.Conn, addr string) error {
 	conn, err := cfg.dial(ctx, addr, joinDialTimeout)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	if string(c.Peer().Evidence.Attachment) != reachLabel {
-		return nil
-	}
 	return checkKeyProof(ctx, conn, c.Peer().Key)
 }
 

@@ -133,7 +133,7 @@ func isPeerWaitingToo(err error) bool {
 }
 
 // noLeaderText is the refusal that a joining node gets while there is no leader. The joining node compares this text, because
-// older versions send no error code for this case.
+// a refusal has no code.
 const noLeaderText = "no leader is known; try again when a quorum of nodes is up"
 
 // failingPart returns the httpapi.Part constant for the reason why this node is not admitted.

@@ -171,7 +171,7 @@ func (a *Agent) pollCluster(ctx context.Context) (api.HoldReply, error) {
 }
 
 // Changes returns the change tags of the last poll. A tag changes whenever the content that it stands for changes. The tags
-// are empty if the poll failed, or if the nodes are too old to send them.
+// are empty if the poll failed.
 func (a *Agent) Changes() api.Changes { return a.lastPoll.Load().Changes }
 
 // MustRead reports whether content must be read again. It compares the content's change tag from before the last read with its

@@ -91,9 +91,8 @@ func TestOnePollShowsEveryChange(t *testing.T) {
 		cluster.Change(func(s *agenttest.FakeState) { s.Err = agenttest.ErrAway })
 		expect(time.Minute, "c", "", agent.ErrAway, 0)
 
-		cluster.Change(func(s *agenttest.FakeState) { s.Err, s.NoTags = nil, true })
+		cluster.Change(func(s *agenttest.FakeState) { s.Err = nil })
 		expect(poll, "a", "new", nil, 1)
-		expect(time.Minute, "a", "new", nil, 1)
 		cluster.Change(func(s *agenttest.FakeState) { s.Err = agenttest.ErrShutOut })
 		expect(poll, "a", "", agent.ErrRefused, 0)
 	})

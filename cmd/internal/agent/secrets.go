@@ -39,7 +39,7 @@ type taggedSecret struct {
 }
 
 // Secret returns the newest version of a secret of the policy. A new version or a deletion becomes visible after the next
-// poll, or within a minute if the nodes are too old to send change tags. The caller must not modify the result.
+// poll. The caller must not modify the result.
 func (a *Agent) Secret(ctx context.Context, name string) (*client.Secret, error) {
 	const anyVersion = 0
 	return a.cachedSecret(ctx, name, anyVersion)

@@ -55,7 +55,7 @@ func IsLinkLocal(host string) bool {
 }
 
 // CollateralSourceEntry is an extra key in Status.Files and Status.Started, like SettingsEntry. Its value is the result of
-// HashCollateralSource. Daemons of release 0.13.0 and earlier do not report it.
+// HashCollateralSource.
 const CollateralSourceEntry = "config.collateral-source"
 
 // ParseCollateralSection returns the collateral section of a configuration, and ignores the rest.

@@ -10,7 +10,7 @@ import (
 )
 
 // SettingsEntry is an extra key in Status.Files and Status.Started. Its value is not the hash of a file, but the result of
-// HashSettings for the configuration. Daemons of release 0.10.0 and earlier do not report it.
+// HashSettings for the configuration.
 const SettingsEntry = "config.settings"
 
 // HashSettings returns a hash of a parsed configuration, which must be a struct with YAML tags. The hash covers only the

@@ -23,9 +23,6 @@ const MovePath = "/move"
 type MoveOrder struct {
 	Store   string `json:"store"`   // URL of the database; empty means the database that the process already uses
 	Address string `json:"address"` // the address at which other function hosts reach this host
-	// WithoutPolicy lets a function host migrate projects that only its own build can open. Only hosts up to release 0.7.0 need it,
-	// because they cannot hand a database over to a policy.
-	WithoutPolicy bool `json:"without_policy"`
 }
 
 // MoveNews is one progress report in the response to a MoveOrder.

@@ -100,7 +100,7 @@ func TrialOf(old, d *govern.Document, u *clusterUsage) *Trial {
 		return t
 	}
 	if u.Forgotten {
-		t.Incomplete = append(t.Incomplete, "a node has forgotten evidence: its table was full, or it runs 0.12.0 or older")
+		t.Incomplete = append(t.Incomplete, "a node has forgotten evidence, because its table was full")
 	}
 	if u.More > 0 {
 		t.Incomplete = append(t.Incomplete, "a node's list was truncated")

@@ -65,20 +65,15 @@ func (r *request) getTeam(ctx context.Context) (reply, error) {
 }
 
 func newTeamReply(team api.TeamUse) *teamReply {
-	out := &teamReply{
+	return &teamReply{
 		Name:        team.Rights.Name,
 		SecretQuota: team.Rights.SecretQuota,
 		SecretBytes: team.Used,
 		Domains:     append([]string{}, team.Rights.Domains...),
+		Members:     append([]string{}, team.Members...),
+		Policies:    team.Policies,
+		Created:     &team.Created,
 	}
-	if team.Policies == nil {
-		out.Warnings.Addf(gate.WarnNodeOutdated, "the node that answered is too old to report the team's members and number of policies")
-		return out
-	}
-	out.Members = append([]string{}, team.Members...)
-	out.Policies = team.Policies
-	out.Created = &team.Created
-	return out
 }
 
 type policyListReply struct {

@@ -114,8 +114,6 @@ func TestOldestPlanIsDropped(t *testing.T) {
 }
 
 func TestAnswersOfOlderNodes(t *testing.T) {
-	team := response{t: t, request: "a team of 0.11.0", body: toJSON(newTeamReply(api.TeamUse{Rights: api.TeamRights{Name: "acme"}}))}
-	team.wantField("members", nil).wantField("created", nil).wantFieldContains("warnings", "too old")
 	if code := codeOf(fmt.Errorf("read the trail: %w", client.ErrOutdated)); code != codeNodeOutdated {
 		t.Errorf("a route that the nodes lack gives %s, want %s", code, codeNodeOutdated)
 	}

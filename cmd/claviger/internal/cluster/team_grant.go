@@ -107,9 +107,6 @@ func (g *TeamGrant) draftNext(ctx context.Context, v *connect.View) (body api.Ad
 
 func (g *TeamGrant) checkMember(use api.TeamUse) error {
 	team, err := parseTeam(use)
-	if errors.Is(err, errMembersUnknown) {
-		return nil // the cluster checks the member when the policy is created
-	}
 	if err != nil {
 		return err
 	}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -12,8 +11,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
-
-var errMembersUnknown = errors.New("nodes of release 0.11.0 and older do not report a team's members; upgrade all nodes to see them")
 
 // teamState is a team as the cluster has it.
 type teamState struct {
@@ -34,9 +31,6 @@ func readTeam(ctx context.Context, cluster *connect.Flags, name string) (team *t
 }
 
 func parseTeam(use api.TeamUse) (*teamState, error) {
-	if use.Policies == nil {
-		return nil, errMembersUnknown
-	}
 	team := &teamState{TeamUse: use}
 	for _, text := range use.Members {
 		key, err := govern.ParseKey(text)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/kdsd"
 )
 
 // twoNodes is a cluster.yaml with a comment and the nodes a and b.
@@ -41,7 +42,7 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 	for _, settings := range []string{"", "settings:\n", "settings: {timeout_scale: 2}\r\n", "settings:\n  min_epoch: 2 # since May\n"} {
 		dir := t.TempDir()
 		before, _ := writeClusterFolder(t, dir, twoNodes+settings)
-		started := hashesOfOldDaemon(before.NodeConfig("a", false))
+		started := startedWith(t, kdsd.HashConfig, before.NodeConfig("a", false))
 		for _, epoch := range []uint64{3, 2} {
 			if err := RaiseMinEpoch(dir, epoch); err != nil {
 				t.Fatalf("%q: %v", settings, err)
@@ -55,11 +56,11 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 		if after.Settings["min_epoch"] != 3 || after.Settings["timeout_scale"] != before.Settings["timeout_scale"] || strings.Count(text, "#") != strings.Count(twoNodes+settings, "#") {
 			t.Errorf("raise min_epoch in %q: want min_epoch 3 with all other settings and comments kept, got:\n%s", settings, text)
 		}
-		if !RunsWith(dir, Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
+		if !RunsWith(Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
 			t.Errorf("%q: the node needs a restart", settings)
 		}
 		after.Settings["timeout_scale"] = 5
-		if RunsWith(dir, Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
+		if RunsWith(Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
 			t.Errorf("%q: a later edit needs no restart", settings)
 		}
 	}

@@ -18,7 +18,6 @@ const gitAttributesFile = ".gitattributes"
 var gitAttributes = []string{
 	"* -text",
 	"snapshot-hashes.txt merge=union",
-	"settings-hashes.txt merge=union",
 	"node-policy.json merge=union",
 	"statement-*.json merge=union",
 	"pending-approvals.json merge=union",

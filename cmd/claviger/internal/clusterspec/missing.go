@@ -16,8 +16,8 @@ import (
 var similarName = regexp.MustCompile(`^[.#_ ]*cluster.*\.ya?ml`)
 
 // signsOfSpec are the patterns of files that show that a folder once had a cluster.yaml, because only commands that use a
-// cluster.yaml write them.
-var signsOfSpec = []string{"*/" + SumFile, settingsFile, "prometheus/client.pem", "pending/statement-*.json", SnapshotsDir + "/epoch-*-policy-*.zip"}
+// cluster.yaml write them, or have written them in an earlier release.
+var signsOfSpec = []string{"*/" + SumFile, "settings-hashes.txt", "prometheus/client.pem", "pending/statement-*.json", SnapshotsDir + "/epoch-*-policy-*.zip"}
 
 // CheckNotMisnamed examines a folder that has no cluster.yaml. It returns an error if another file there seems to be that
 // file under a wrong name, or if cluster.yaml is a broken link.

@@ -136,10 +136,6 @@ func readConfigs(dir string) (map[string][]byte, error) {
 
 // WriteNodes writes the node.yaml of each node that s describes. It leaves the other nodes' files alone.
 func (s *Spec) WriteNodes(dir string, nodes []Node) error {
-	// Machines may still run with the files that are about to be replaced.
-	if err := s.recordSettings(dir, nodes); err != nil {
-		return err
-	}
 	for _, n := range nodes {
 		if n.Manual || !n.Listed {
 			continue

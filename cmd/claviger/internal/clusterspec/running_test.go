@@ -29,9 +29,14 @@ join: ["kds-b.example:7101"]
 collateral: {dir: collateral}
 `
 
-// hashesOfOldDaemon returns what a daemon of release 0.10.0 reports after a start with config.
-func hashesOfOldDaemon(config []byte) map[string]api.ID {
-	return map[string]api.ID{manageapi.ConfigFile: sha256.Sum256(config)}
+// startedWith returns what a daemon reports after a start with config.
+func startedWith(t *testing.T, hashConfig func([]byte) (api.ID, error), config []byte) map[string]api.ID {
+	t.Helper()
+	settings, err := hashConfig(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return map[string]api.ID{manageapi.ConfigFile: sha256.Sum256(config), manage.SettingsEntry: settings}
 }
 
 func writeReleasedFolder(t *testing.T) (dir string) {
@@ -48,13 +53,6 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 	const recovery = "\nrecovery: {archives: [old/1]}\n"
 	dir := writeReleasedFolder(t)
 	clitest.Write(t, filepath.Join(dir, "a", SumFile), Sum([]byte(releasedNodeFile)))
-	if err := clusterfolder.Write(dir, RecoverySectionFile, []byte(recovery)); err != nil {
-		t.Fatal(err)
-	}
-	settings, err := kdsd.HashConfig([]byte(releasedNodeFile))
-	if err != nil {
-		t.Fatal(err)
-	}
 
 	// Each edit rewrites the folder, while the node keeps running.
 	for _, edit := range []struct {
@@ -75,15 +73,14 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 		spec, _ := writeClusterFolder(t, dir, edit.text)
 		config := spec.NodeConfig("a", false)
 		for daemon, runs := range map[string]bool{
-			"old":                            RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte(releasedNodeFile)), config),
-			"recovered":                      RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte(releasedNodeFile+recovery)), config),
-			"new, seen from an empty folder": RunsWith(t.TempDir(), Machine{Name: "a"}, map[string]api.ID{manage.SettingsEntry: settings}, config),
+			"joined":    RunsWith(Machine{Name: "a"}, startedWith(t, kdsd.HashConfig, []byte(releasedNodeFile)), config),
+			"recovered": RunsWith(Machine{Name: "a"}, startedWith(t, kdsd.HashConfig, []byte(releasedNodeFile+recovery)), config),
 		} {
 			if runs == edit.restarts {
 				t.Errorf("%s: RunsWith is %t for:\n%s", daemon, runs, edit.text)
 			}
 		}
-		if RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte("unknown")), config) || RunsWith(dir, Machine{Name: "a"}, nil, config) {
+		if RunsWith(Machine{Name: "a"}, nil, config) {
 			t.Errorf("a node with an unknown file needs no restart for:\n%s", edit.text)
 		}
 	}
@@ -94,10 +91,10 @@ func TestOnlyOtherSettingsRestartAFunctionHost(t *testing.T) {
 	dir := t.TempDir()
 	first, _ := writeClusterFolder(t, dir, twoNodes+functionHost+"  settings: {max_calls: 8}")
 	host := first.Machines()[2]
-	started := hashesOfOldDaemon(first.FunctionsConfig(host))
+	started := startedWith(t, fnd.HashConfig, first.FunctionsConfig(host))
 	for settings, restarts := range map[string]bool{"{max_calls: '8', cors: }": false, "{max_calls: 9}": true, "{}": true} {
 		spec, _ := writeClusterFolder(t, dir, twoNodes+functionHost+"  settings: "+settings)
-		if RunsWith(dir, host, started, spec.FunctionsConfig(host)) == restarts {
+		if RunsWith(host, started, spec.FunctionsConfig(host)) == restarts {
 			t.Errorf("%s: want restarts %t", settings, restarts)
 		}
 	}

@@ -35,8 +35,6 @@ const (
 	SetupKeyFile = "setup.key"
 	CollectedDir = "collected" // shares, wrapped roots and the first archive; they are kept when their node is removed
 	SnapshotsDir = "snapshots"
-
-	RecoverySectionFile = "recovery/section.yaml" // what the last recovery appended to its node's configuration
 )
 
 // GitIgnore keeps the secrets and the large files of an operators' folder out of version control.
@@ -171,7 +169,7 @@ func decodeSpec(raw []byte) (*Spec, error) {
 	s.Functions.Settings = written.Functions.Settings
 	for i, server := range s.TimeServers {
 		if timeservers.MeansOff(server) {
-			s.TimeServers[i] = timeservers.Off // the only spelling that images of release 0.10.0 know
+			s.TimeServers[i] = timeservers.Off // one spelling, so that another one is no change of the machines' files
 		}
 	}
 	return s, nil

@@ -7,12 +7,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// firstNameCaution lists what reads a policy's documents in release 0.13.0 and before.
-const firstNameCaution = "this is the first name in %s. As soon as you sign, and even if it is removed again, these need claviger 0.14.0: " +
-	"every command that reads this policy, such as policy, key rotate, secret, audit, console and the admin API; a repair with your journal; " +
-	"pods; the agent's paths that contain the policy's name; Client.Policy in Go; " +
-	"and a workload that compares two roots of a key version after a restore. Other requests of older workloads keep working"
-
 // checkNames compares each name that a statement gives with the policy's earlier documents, by their measurements.
 func (c *check) checkNames() {
 	if c.Statement == nil || c.Statement.Document == nil || c.Source == FromJournal {
@@ -24,9 +18,6 @@ func (c *check) checkNames() {
 	if c.History != nil {
 		inForce = c.History.State().Document
 		earlier = c.History.Documents()
-	}
-	if d.HasNames() && !slices.ContainsFunc(earlier, (*govern.Document).HasNames) {
-		c.Warnings.Addf(WarnFirstName, firstNameCaution, d.Policy)
 	}
 
 	givesName := false

@@ -14,7 +14,6 @@ const (
 	WarnWeakens           = "weakens"
 	WarnStillAllowed      = "still_allowed"
 	WarnMisleadingName    = "misleading_name"
-	WarnFirstName         = "first_name"
 	WarnDiscardsRemoval   = "discards_removal"
 	WarnRemovalWaiting    = "removal_waiting"
 	WarnRemovalUnfinished = "removal_unfinished"
@@ -36,7 +35,6 @@ const (
 	WarnCommandOnly       = "command_only"
 	WarnSecretValue       = "secret_value"
 	WarnNoReportData      = "no_report_data"
-	WarnNodeOutdated      = "node_outdated"
 	WarnLoneVoter         = connect.LoneVoterCode
 	WarnNotice            = "notice"
 )

@@ -32,7 +32,7 @@ func (w Write) Compare(stored api.SecretInfo) int {
 	if w.Epoch > 0 && stored.Epoch > 0 {
 		return cmp.Or(cmp.Compare(w.Epoch, stored.Epoch), byVersion)
 	}
-	mayFollowLoss := stored.Epoch != 1 // a node of API revision 19 or earlier reports no epoch
+	mayFollowLoss := stored.Epoch > 1 // the write is from an old journal, which has no epochs
 	if mayFollowLoss && stored.Time.After(w.Time) {
 		return -1
 	}

@@ -309,7 +309,7 @@ func isUpToDate(status manageapi.Status, name string, content []byte) bool {
 func (d *desiredState) needsRestart(m *machine, name string, content []byte) bool {
 	switch name {
 	case manageapi.ConfigFile:
-		return !clusterspec.RunsWith(d.Dir, m.Machine, m.Status.Started, content)
+		return !clusterspec.RunsWith(m.Machine, m.Status.Started, content)
 	case manageapi.PCCSCAFile, manageapi.StoreCAFile:
 		return m.Status.Started[name] != sha256.Sum256(content)
 	}

@@ -71,13 +71,6 @@ func (d *desiredState) unsignedJoinKey(view *clusterstatus.View) (api.ID, error)
 		return api.ID{}, err
 	}
 	if proposal.PublicKey.IsZero() {
-		// Release 0.10.0 writes no proposal. Its key is pending if somebody has signed for it.
-		secret, _ := manageapi.Folder(d.Dir).Read(pendingJoinKey)
-		public := publicKeyOfSeedFile(secret)
-		nextSequence := view.AdminSequence + 1
-		if d.hasFile(pendingStatementName(view.Epoch, nextSequence, d.allowJoinKeyArgs(public))) {
-			return public, nil
-		}
 		return api.ID{}, nil
 	}
 	basis, err := proposalBasis(view)

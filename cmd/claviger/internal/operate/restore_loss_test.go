@@ -85,7 +85,6 @@ func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
 	l := newCluster(t, "a")
 	l.wantOutput(0, "1 of 2", apply+" --new-join-key --key @alice.key")
 	proposed := l.readFile("production/" + pendingJoinKey)
-	settings := l.readFile("production/settings-hashes.txt")
 	a := l.vms["a"]
 	segments, _ := filepath.Glob(a.disk + "/data/*/*.records")
 
@@ -95,9 +94,6 @@ func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
 	l.wantJoinKeyInForce("a")
 	if pending, _ := filepath.Glob(l.pathOf("production/pending/*")); len(pending) > 0 || a.readFile("join.key") == proposed {
 		t.Errorf("the join key that was proposed in the old epoch is still pending or in use; pending files: %q", pending)
-	}
-	if !strings.HasPrefix(l.readFile("production/settings-hashes.txt"), settings) {
-		t.Error("the folder has forgotten which settings its earlier files had")
 	}
 	l.waitUntil("the node to keep its archive of the old epoch", func() bool {
 		record, _ := os.ReadFile(a.disk + "/data/kept-archives.json")

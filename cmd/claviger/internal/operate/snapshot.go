@@ -137,8 +137,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 
 	if s.spec.HasRelaxedFsync() {
 		s.Streams.Notice("warning: remove 'fsync: relaxed' from cluster.yaml, and run 'claviger cluster apply'. " +
-			"It has no effect on current nodes, and those up to release 0.12.0 leave writes out of their snapshots. " +
-			restoreWithRelaxedFsync)
+			"It has no effect on the nodes. If you restore before that has finished, pass --accept-lost-entries")
 	}
 	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
@@ -177,9 +176,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	switch {
 	case !r.Quorum && errors.Is(problems, snapshot.ErrShortArchive):
 		incomplete := fmt.Errorf("%w: %s.\n"+
-			"It may restore nothing. Keep your earlier snapshots, and stop no node that still runs.\n"+
-			"If the nodes run release 0.12.0 or earlier with 'fsync: relaxed', remove that setting, "+
-			"and run 'claviger cluster apply'. %s", snapshot.ErrIncomplete, tooFew, restoreWithRelaxedFsync)
+			"It may restore nothing. Keep your earlier snapshots, and stop no node that still runs", snapshot.ErrIncomplete, tooFew)
 		return r, errors.Join(incomplete, sharesErr, problems)
 	case !r.Quorum:
 		noQuorum := fmt.Errorf("the snapshot was written without a quorum: %s.\n"+
@@ -282,7 +279,6 @@ func copyAndCheck(ctx context.Context, m *machine, dir string) (index uint64, er
 	} else if err != nil {
 		return 0, err
 	}
-	index = max(index, progress.Applied) // nodes up to release 0.12.0 have it only in their metrics
 	return index, cmp.Or(progress.CheckCopy(dir, m.Status.ServerID), err)
 }
 
@@ -389,6 +385,3 @@ func copyFile(source, dir, name string, limit int64) error {
 	}
 	return clusterfolder.Write(dir, name, raw)
 }
-
-// restoreWithRelaxedFsync is needed because a restore no longer assumes a loss once the setting has left cluster.yaml.
-const restoreWithRelaxedFsync = "If you restore before that has finished, pass --accept-lost-entries"

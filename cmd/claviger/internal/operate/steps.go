@@ -82,7 +82,7 @@ func (p *plan) startMachine(ctx context.Context, m *machine) error {
 
 // orderStart tells a machine to start, by sending it a manageapi.Order. An order stops a running node. A node that the
 // cluster has already admitted may already vote, so it gets no order. If that node's settings have changed, the next plan
-// restarts it safely. Nodes after release 0.10.0 also refuse such an order themselves.
+// restarts it safely. The node also refuses such an order itself.
 func (p *plan) orderStart(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))

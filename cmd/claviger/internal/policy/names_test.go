@@ -51,7 +51,7 @@ func (s *testCluster) expectNames(want ...string) {
 func (s *testCluster) warningCodes(line string) (codes []string) {
 	var plan admin.Plan
 	s.failOnError(json.Unmarshal(s.expectExit(0, line+" --json"), &plan))
-	for _, w := range plan.Warnings.Only(gate.WarnFirstName, gate.WarnMisleadingName) {
+	for _, w := range plan.Warnings.Only(gate.WarnMisleadingName) {
 		codes = append(codes, w.Code)
 	}
 	return codes
@@ -102,7 +102,7 @@ func TestMisleadingNamesAreReported(t *testing.T) {
 		}
 		allow := func(image string) string { return "policy allow acme/shop " + buildOf(image) }
 		expectWarnings(allow("plain"))
-		expectWarnings(allow("old")+" --name v1", gate.WarnFirstName)
+		expectWarnings(allow("old") + " --name v1")
 		expectWarnings(allow("new") + " --name v2")
 		expectWarnings("policy revoke acme/shop v1")
 		expectWarnings(allow("old")+" --name v3", gate.WarnMisleadingName)

@@ -270,7 +270,7 @@ func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) 
 	if !r.rehearse && len(r.survivors) == 0 && len(r.diskArchives) == 0 {
 		r.Streams.Notice("this recovery reads no archive from a node, only the copies in " + r.Dir + ". Later writes are lost: sign with --accept-lost-entries")
 	}
-	section, err := r.saveSection()
+	section, err := r.prepareSection()
 	if err != nil {
 		return err
 	}
@@ -347,9 +347,9 @@ func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*cluster.FolderNo
 	return nil
 }
 
-// saveSection returns the recovery section as text to append to the target's configuration, and saves it in the cluster
-// folder unless this is a rehearsal. It also removes the documents of any earlier enclave.
-func (r *recoveryRun) saveSection() ([]byte, error) {
+// prepareSection returns the recovery section as text to append to the target's configuration. It also removes
+// the documents of any earlier enclave.
+func (r *recoveryRun) prepareSection() ([]byte, error) {
 	if len(r.survivors) > 0 && !r.withShares {
 		r.section.Wrapped = nil // the survivors provide the root secrets, so the enclave need not ask for shares
 	}
@@ -360,12 +360,7 @@ func (r *recoveryRun) saveSection() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	section = append([]byte("\n"), section...)
-	if r.rehearse {
-		return section, nil
-	}
-	// 'cluster apply' reads this copy, so that it does not mistake the section for a changed setting.
-	return section, clusterfolder.Write(r.Dir, clusterspec.RecoverySectionFile, section)
+	return append([]byte("\n"), section...), nil
 }
 
 // removeDocuments deletes the enclave's request and report, and the operators' responses, from r.documents.

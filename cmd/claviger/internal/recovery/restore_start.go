@@ -275,7 +275,7 @@ func (r *restorer) beginRestore(ctx context.Context) error {
 	if err := r.uploadAll(ctx, disks, manageapi.Recovering); err != nil {
 		return err
 	}
-	section, err := r.saveSection()
+	section, err := r.prepareSection()
 	if err != nil {
 		return err
 	}

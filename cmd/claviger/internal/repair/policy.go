@@ -128,10 +128,6 @@ func (c *command) readClusterState(ctx context.Context, h *history.History) erro
 	switch {
 	case err == nil:
 		c.options.Usage = usage.Usage
-		// Nodes of release 0.9.0 do not report a loss directly. They only list a placeholder for the lost holders.
-		if slices.ContainsFunc(usage.Holders, isLostHolders) {
-			c.report.AwaitsAllStarted = true
-		}
 	case journal.IsRefusal(err):
 		// The key may be a writer's, which may list the secrets but not the holders.
 	default:
@@ -166,8 +162,6 @@ func (c *command) addLostSecretTasks(h *history.History, stored []api.SecretInfo
 	}
 }
 
-func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == history.LostHolders }
-
 // readProgress asks the cluster whether the policy still awaits its reopening, --confirm or --all-started.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	unopened, err := registers.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
@@ -186,16 +180,8 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
-	// Without a reported loss, the flag keeps its value until this run has applied --all-started. That is for nodes of release
-	// 0.9.0, which report no loss: readClusterState sets the flag for them.
-	reportsLoss := c.loss.To > 0
-	c.options.Confirmed = reportsLoss && !unopened.Pending
-	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
-	if reportsLoss {
-		c.report.AwaitsAllStarted = true
-	} else if ended {
-		c.report.AwaitsAllStarted = false
-	}
+	c.report.AwaitsAllStarted = c.loss.To > 0
+	c.options.Confirmed = c.report.AwaitsAllStarted && !unopened.Pending
 	return nil
 }
 

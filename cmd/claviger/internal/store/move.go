@@ -57,8 +57,6 @@ The exit code is 0 when everything is in the database. After an interruption or 
 	}
 	cmd.Flags().StringVar(&order.Address, "address", "",
 		"`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
-	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false,
-		"let a function host of release 0.7.0 or earlier migrate projects that only its build can open")
 	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, if you reach it at another address, as in a container")
 	return cmd
 }
@@ -170,9 +168,7 @@ func migrateStores(ctx context.Context, s *cli.Streams, dir, url string, order *
 
 	switch {
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
-		return fmt.Errorf(
-			"the process with its data in %s cannot be migrated while it is serving. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why",
-			dir)
+		return fmt.Errorf("the process with its data in %s cannot be migrated while it is serving; its log says why", dir)
 	case errors.Is(err, backup.ErrNotRunning):
 		return fmt.Errorf(
 			"%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or specify its listen.admin with --url",

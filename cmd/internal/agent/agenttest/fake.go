@@ -45,7 +45,6 @@ type FakeState struct {
 	Secrets        map[string]client.Secret
 	Unconfirmed    bool
 	Bundle         []*x509.Certificate
-	NoTags         bool // as nodes of release 0.9
 
 	Reads, Issued, Polls, Lists, Bundles int
 }
@@ -81,11 +80,9 @@ func (f *Fake) Put(name, value string) {
 func (f *Fake) Poll(context.Context) (api.HoldReply, error) {
 	s := f.Change(func(s *FakeState) { s.Polls++ })
 	reply := api.HoldReply{Epoch: s.Epoch}
-	if !s.NoTags {
-		reply.Changes.Secrets = fmt.Sprint(s.Epoch, s.list())
-		for _, ca := range s.Bundle {
-			reply.Changes.Bundle += string(ca.Raw)
-		}
+	reply.Changes.Secrets = fmt.Sprint(s.Epoch, s.list())
+	for _, ca := range s.Bundle {
+		reply.Changes.Bundle += string(ca.Raw)
 	}
 	return reply, s.Err
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// The agent's poll returns a change tag, which changes whenever any secret changes. Older nodes send no tag.
+// The agent's poll returns a change tag, which changes whenever any secret changes. A failed poll has no tag.
 const (
 	listInterval  = 10 * time.Second // between two listings, if the agent's poll has no change tag or the last sync had a problem
 	checkInterval = time.Second      // between two checks of the agent's status, and of pid files
