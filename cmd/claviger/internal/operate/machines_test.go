@@ -110,21 +110,6 @@ func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 	l.wantOutput(0, "management API", "cluster logs @production fn")
 }
 
-// Images of release 0.9 have no management API. Here it listens where apply does not look.
-func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
-	testtier.Long(t)
-	t.Parallel()
-	l := newDeployment(t)
-	l.unmanagedImage = "1"
-	l.wantOutput(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")
-	l.bootstrapAsSetup("a", "b", "c")
-	l.wantOutput(1, "release 0.9", apply)
-	l.image = "2"
-	l.writeMeasurements("production/registers.json", "2")
-	l.wantOutput(0, "3 nodes vote", signedApply)
-	l.wantRestarts("a b c")
-}
-
 func TestCertificatesAndCollateralReachTheNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

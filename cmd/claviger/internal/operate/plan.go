@@ -318,9 +318,7 @@ func (p *plan) planRemovals() {
 func (p *plan) planRestarts() (err error) {
 	const minNodes = 3 // with fewer nodes, a restart would break the quorum
 	revokesImage := slices.ContainsFunc(p.view.NodePolicyNow, func(line string) bool { return !slices.Contains(p.policy, line) })
-	// A node without a management API is not counted as broken during an update, because the new image adds that API.
-	awaitsImage := func(m *machine) bool { return revokesImage && errors.Is(m.problem, errUnmanaged) }
-	degraded := slices.ContainsFunc(p.nodes, func(m *machine) bool { return m.problem != nil && !awaitsImage(m) })
+	degraded := slices.ContainsFunc(p.nodes, func(m *machine) bool { return m.problem != nil })
 	for _, m := range p.restartOrder() {
 		var files map[string][]byte
 		if m.isServing() {
@@ -331,7 +329,7 @@ func (p *plan) planRestarts() (err error) {
 		}
 		hook := p.spec.Hooks.Reboot
 		reason := "reboot %s for its new " + joinFileNames(files) // a format: addStep fills in the machine
-		if awaitsImage(m) || (m.isServing() && p.checkCode(m, p.policy) != nil) {
+		if m.isServing() && p.checkCode(m, p.policy) != nil {
 			hook = p.spec.Hooks.Replace
 			reason = "restart %s with the new image"
 		} else if len(files) == 0 {

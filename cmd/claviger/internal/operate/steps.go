@@ -244,20 +244,18 @@ func (s *site) checkMayStop(ctx context.Context, m *machine, bringsCollateral bo
 
 // restartMachine sends a machine its new settings, restarts it through the hook, and waits until it is ready again.
 func (p *plan) restartMachine(ctx context.Context, m *machine, hook string) error {
-	// 1. Renew the leases. Without leases from a quorum, another run could stop a second node at the same time. A node
-	// without a management API cannot grant a lease, so the quorum of leases is not required while such a node exists.
+	// 1. Renew the leases. Without leases from a quorum, another run could stop a second node at the same time.
 	hasQuorum, err := p.lease.acquire(ctx)
 	if err != nil {
 		return err
 	}
-	anyUnmanaged := slices.ContainsFunc(p.nodes, func(n *machine) bool { return errors.Is(n.problem, errUnmanaged) })
-	if !hasQuorum && !anyUnmanaged {
+	if !hasQuorum {
 		return errors.New("too few nodes have granted the lease that excludes a second 'cluster apply'")
 	}
 
 	// 2. Send the configuration to this machine only, so that a bad one cannot break the next start of the others.
 	m = p.inspectMachine(ctx, m.Machine, manageapi.Admin)
-	if m.problem != nil && !errors.Is(m.problem, errUnmanaged) {
+	if m.problem != nil {
 		return m.problem
 	}
 	if p.checkCode(m, p.allowedConstraints()) == nil {
@@ -311,7 +309,7 @@ func (p *plan) awaitRestart(ctx context.Context, old *machine) error {
 		if m.problem != nil {
 			return m.problem
 		}
-		if old.Attested != nil && m.Process == old.Process {
+		if m.Process == old.Process {
 			return errors.New("the machine has not restarted")
 		}
 		return nil

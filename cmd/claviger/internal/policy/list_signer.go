@@ -90,9 +90,7 @@ func (r *signerReport) readTeam(ctx context.Context, reader *admin.Reader, ownKe
 		if _, isMember := members.Find(r.key.Wire); isMember {
 			r.Roles = append(r.Roles, signerRole{r.Team, "member", "creates policies"})
 		}
-		if team.Policies == nil {
-			r.Incomplete = "the node is too old to report the team's members, and only they see all policies"
-		} else if _, isMember := members.Find(ownKey.Wire); !isMember {
+		if _, isMember := members.Find(ownKey.Wire); !isMember {
 			r.Incomplete = "--key is no member of the team, so it sees only the policies that it approves"
 		}
 		for _, line := range lines {
