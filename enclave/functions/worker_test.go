@@ -1,6 +1,7 @@
 package functions
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
 )
 
@@ -121,11 +123,23 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 		w.restart()
 	}
 
+	// An earlier release has stored results with all their diagnostics.
+	w.cfg.ShowWorkerLogsUnsafe = true
+	w.restart()
+	stored := must(w.client("p", code).Start(ctx, "fetch", request("/throw")))
+	if _, err := awaitResult(w.client("p", code), stored); !strings.Contains(fmt.Sprint(err), apiKey) {
+		t.Fatalf("with ShowWorkerLogsUnsafe: %v, want the exception", err)
+	}
+	w.cfg.ShowWorkerLogsUnsafe = false
+	w.restart()
+	result, err := w.client("p", code).Result(ctx, stored)
+	wantNoDiagnostics("result of an earlier release", "/throw", result, err)
+
 	// A stored result stays without diagnostics when an ordinary function replaces the worker.
 	c := w.client("p", code)
 	c.Target.TellOwner = true
 	id := must(c.Start(ctx, "fetch", request("/throw")))
-	result, err := awaitResult(c, id)
+	result, err = awaitResult(c, id)
 	wantNoDiagnostics("asynchronous call", "/throw", result, err)
 	w.deploy("p", "export const f = () => 1;", 2)
 	result, err = c.Result(ctx, id)
@@ -134,5 +148,28 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 	entries := must(c.OwnerLog(ctx, w.owner, "p", 0))
 	if len(entries) != 1 || entries[0].Message != apiKey || len(entries[0].Logs) != 1 {
 		t.Errorf("the owner's log has %+v, want the asynchronous call with its exception and its log", entries)
+	}
+}
+
+// throwingRunner fails to load any code, with an exception.
+type throwingRunner struct{ Runner }
+
+func (throwingRunner) Load(context.Context, []byte) (Program, error) {
+	return nil, &engine.ScriptError{Name: "Error", Message: "sk-live-4711", Stack: "at sk-live-4711"}
+}
+
+// A host cannot tell a worker from other code that it cannot load, so no caller gets that exception.
+func TestExceptionOfALoadGoesOnlyToTheOwner(t *testing.T) {
+	t.Parallel()
+	w := newTestHost(t)
+	w.deploy("p", "v1", 1)
+	w.cfg.Runner = throwingRunner{w.runner}
+	w.restart()
+	refused := expectRefusal(t, w.client("p", "v1"), client.CodeScript, "echo")
+	if strings.Contains(refused.Message+refused.Stack, "sk-live") {
+		t.Errorf("the caller reads %+v", *refused)
+	}
+	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !strings.Contains(fmt.Sprint(err), "sk-live") {
+		t.Errorf("the owner's deployment: %v, want the exception", err)
 	}
 }
