@@ -148,6 +148,7 @@ func TestStatusShowsStoppedNodes(t *testing.T) {
 	for nodes, want := range map[string][]string{
 		"vvl":   {"2 of 3 slots. NO ANSWER FROM c: the next loss", "member c        stopped", "leave-on-stop   on"},
 		"vvj":   {"2 of 3 slots, which survive", "member c        nonvoter"},
+		"vvf":   {"2 of 3 slots. NO VOTE FROM c: the next loss"},
 		"vvvll": {"3 of 5 slots. NO ANSWER FROM d, e: the others survive the loss of 1"},
 	} {
 		view := departuresView(nodes)
