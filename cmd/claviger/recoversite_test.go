@@ -16,7 +16,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sim/simworld"
@@ -48,7 +48,7 @@ func newRecoverySite(t *testing.T) *recoverySite {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := collateral.WriteRoot(s.pathOf("root.pem"), world.Root()); err != nil {
+	if err := verification.WriteRoot(s.pathOf("root.pem"), world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	for _, slot := range []string{"a", "b", "c", "d", "e"} {

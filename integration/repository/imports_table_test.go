@@ -33,7 +33,8 @@ var ground = []string{
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
 
-// groups lists the packages that implement the subcommands of claviger.
+// groups lists the packages that implement the subcommands of claviger. A group of commands is no library: only
+// cmd/claviger may import one, whatever "may" says. What two groups share belongs in a package below both.
 var groups = []string{
 	"cmd/claviger/internal/adminapi",
 	"cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/audit", "cmd/claviger/internal/backup",
@@ -43,8 +44,19 @@ var groups = []string{
 	"cmd/claviger/internal/key", "cmd/claviger/internal/log", "cmd/claviger/internal/measure",
 	"cmd/claviger/internal/operate", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote",
 	"cmd/claviger/internal/repair", "cmd/claviger/internal/secret", "cmd/claviger/internal/store",
-	"cmd/claviger/internal/guestimage", "cmd/internal/cli",
+	"cmd/claviger/internal/guestimage", "cmd/claviger/internal/guestlogs", "cmd/claviger/internal/manpage",
+	"cmd/claviger/internal/recovery",
 }
+
+// splitGroups lists the groups that consist of several packages. The packages of one group may import each other.
+var splitGroups = [][]string{
+	{"cmd/claviger/internal/cluster", "cmd/claviger/internal/operate", "cmd/claviger/internal/recovery"},
+	{"cmd/claviger/internal/guestimage", "cmd/claviger/internal/guestlogs"},
+}
+
+// groupException is the one import of a group from outside. 'guest publish' uses cluster.TeamGrant, which cannot
+// move without the code that signs the operators' statements.
+var groupException = struct{ from, to string }{"cmd/claviger/internal/guestimage", "cmd/claviger/internal/cluster"}
 
 // servers lists the modules that only the daemons need. They are slow to compile and to link.
 var servers = []string{"github.com/hashicorp/raft", "github.com/tetratelabs/wazero", "github.com/jackc/pgx"}
@@ -56,8 +68,8 @@ var clients = []string{
 	"cmd/claviger/internal/repair", "cmd/claviger/internal/secret",
 }
 
-// groupRule returns the rule for a package of subcommands. It may import the libraries, the simulators, the helpers of the command line,
-// and the packages in others.
+// groupRule returns the rule for a package of subcommands, or for one of the libraries below them. It may import the module's
+// libraries, the simulators, the helpers of the command line, and the packages in others.
 func groupRule(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
@@ -461,7 +473,7 @@ var importTable = map[string]rule{
 	}},
 	"cmd/internal/agent/agenttest": {may: []string{"*", "cmd/internal/agent", "internal/sim/simcluster"}, sim: true},
 
-	"cmd/claviger":                    {may: append([]string{"cmd/claviger/internal/connect", "cmd/claviger/internal/manpage", "*", "internal/sim/simworld"}, groups...), sim: true},
+	"cmd/claviger":                    {may: append([]string{"cmd/claviger/internal/connect", "cmd/internal/cli", "*", "internal/sim/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/jsonlines": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/files": {may: []string{
 		"attest", "attest/paste", "cmd/internal/cli", "kds/api", "kds/govern",
@@ -473,14 +485,13 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/clusterfolder", "cmd/claviger/internal/connect", "cmd/internal/cli", "cmd/internal/manageapi",
 		"internal/platform/clusterfile", "kds/api",
 	}},
-	"cmd/claviger/internal/collateral": groupRule(),
-	"cmd/claviger/internal/firmware":   groupRule("cmd/claviger/internal/gcefirmware"),
-	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/collateral"),
+	"cmd/claviger/internal/collateral": groupRule("cmd/claviger/internal/verification"),
+	"cmd/claviger/internal/firmware":   groupRule("cmd/claviger/internal/endorsement"),
+	"cmd/claviger/internal/quote":      groupRule("cmd/claviger/internal/verification"),
 
 	"cmd/claviger/internal/clusterspec": groupRule(
-		"cmd/claviger/internal/machines",
-		"cmd/claviger/internal/firmware", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/manage",
-		"cmd/internal/manageapi", "cmd/internal/timeservers",
+		"cmd/claviger/internal/endorsement", "cmd/claviger/internal/machines", "cmd/internal/fnd", "cmd/internal/kdsd",
+		"cmd/internal/manage", "cmd/internal/manageapi", "cmd/internal/timeservers",
 	),
 	"cmd/claviger/internal/snapshot": groupRule(
 		"cmd/claviger/internal/clusterspec", "cmd/internal/clearshare", "cmd/internal/manageapi",
@@ -492,58 +503,66 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/recovery", "cmd/internal/manage", "cmd/internal/timeservers",
 	),
 	"cmd/claviger/internal/recovery": groupRule(
-		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
-		"cmd/claviger/internal/collateral", "cmd/claviger/internal/snapshot", "cmd/internal/clearshare",
-		"cmd/internal/kdsd", "cmd/internal/manageapi",
+		"cmd/claviger/internal/machines", "cmd/claviger/internal/snapshot", "cmd/claviger/internal/verification",
+		"cmd/internal/clearshare", "cmd/internal/kdsd", "cmd/internal/manageapi",
 	),
 
-	"cmd/claviger/internal/clusterstatus": groupRule("cmd/claviger/internal/collateral", "cmd/claviger/internal/machines"),
+	"cmd/claviger/internal/clusterstatus": groupRule(
+		"cmd/claviger/internal/machines", "cmd/claviger/internal/verification",
+	),
 
 	"cmd/claviger/internal/machines": groupRule(),
 
 	"cmd/claviger/internal/cluster": groupRule(
-		"cmd/claviger/internal/machines",
 		"cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
-		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
-		"cmd/claviger/internal/snapshot", "cmd/internal/kdsd",
-		"cmd/internal/manageapi",
+		"cmd/claviger/internal/endorsement", "cmd/claviger/internal/machines", "cmd/claviger/internal/snapshot",
+		"cmd/claviger/internal/verification", "cmd/internal/kdsd", "cmd/internal/manageapi",
 	),
 	"cmd/claviger/internal/gate": groupRule("cmd/claviger/internal/history"),
 	"cmd/claviger/internal/admin": groupRule(
-		"internal/buildmatch", "cmd/claviger/internal/clusterstatus",
-		"cmd/claviger/internal/firmware", "cmd/claviger/internal/history",
+		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/endorsement",
 	),
 	"cmd/claviger/internal/policy": groupRule(
-		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/history",
-		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
+		"cmd/claviger/internal/approval", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/endorsement",
+		"cmd/claviger/internal/history", "cmd/claviger/internal/verification",
 	),
+
+	"cmd/claviger/internal/approval":     groupRule(),
+	"cmd/claviger/internal/audittrail":   groupRule(),
+	"cmd/claviger/internal/devpolicy":    groupRule(),
+	"cmd/claviger/internal/endorsement":  groupRule("cmd/claviger/internal/gcefirmware"),
+	"cmd/claviger/internal/prediction":   groupRule(),
+	"cmd/claviger/internal/secretadmin":  groupRule("cmd/claviger/internal/dotenv", "cmd/internal/container"),
+	"cmd/claviger/internal/fnsettings":   {may: []string{"cmd/internal/cli", "enclave/functions/client"}},
+	"cmd/claviger/internal/verification": groupRule(),
+
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
 	"cmd/claviger/internal/repair": groupRule(
-		"internal/buildmatch",
-		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
-		"cmd/claviger/internal/history",
+		"cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/history",
 	),
 	"cmd/claviger/internal/backup": groupRule("cmd/internal/manageapi"),
 	"cmd/claviger/internal/console": groupRule(
-		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/history",
-		"cmd/claviger/internal/clusterstatus",
-		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
+		"cmd/claviger/internal/audittrail", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/history", "cmd/claviger/internal/secretadmin", "cmd/claviger/internal/verification",
 	),
-	"cmd/claviger/internal/key":      groupRule("cmd/claviger/internal/policy", "internal/lifecycle/admission"),
-	"cmd/claviger/internal/secret":   groupRule("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy", "cmd/internal/container"),
-	"cmd/claviger/internal/store":    groupRule("cmd/claviger/internal/key", "cmd/internal/fnd"),
+	"cmd/claviger/internal/key": groupRule(
+		"cmd/claviger/internal/approval", "cmd/claviger/internal/clusterstatus",
+	),
+	"cmd/claviger/internal/secret":   groupRule("cmd/claviger/internal/secretadmin"),
+	"cmd/claviger/internal/store":    groupRule(),
 	"cmd/claviger/internal/attest":   groupRule(),
 	"cmd/claviger/internal/evidence": groupRule(),
-	"cmd/claviger/internal/here":     groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/here":     groupRule(),
 	"cmd/claviger/internal/log":      groupRule("cmd/claviger/internal/clusterstatus"),
-	"cmd/claviger/internal/audit":    groupRule("internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/measure":  groupRule("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/audit":    groupRule("cmd/claviger/internal/audittrail"),
+	"cmd/claviger/internal/measure":  groupRule("cmd/claviger/internal/prediction"),
 	"cmd/claviger/internal/adminapi": groupRule(
-		"cmd/claviger/internal/audit", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secret",
+		"cmd/claviger/internal/audittrail", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secretadmin",
 	),
 	"cmd/claviger/internal/fn": groupRule(
-		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/loopback", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
+		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/fnsettings", "cmd/claviger/internal/loopback",
+		"cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),
 	"cmd/claviger/internal/manpage":   {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/initdata":  {may: []string{"cmd/internal/cli"}},
@@ -551,10 +570,9 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/proxy":     {may: []string{"cmd/claviger/internal/loopback", "cmd/internal/cli", "enclave/functions/client"}},
 	"cmd/claviger/internal/guestlogs": groupRule("cmd/internal/container", "cmd/internal/container/logapi"),
 	"cmd/claviger/internal/guestimage": groupRule(
-		"cmd/claviger/internal/cluster",
-		"cmd/claviger/internal/guestlogs", "cmd/claviger/internal/history",
-		"cmd/claviger/internal/compose", "cmd/claviger/internal/secretscan", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
-		"cmd/claviger/internal/policy", "cmd/claviger/internal/secret", "cmd/internal/container", "deploy",
+		"cmd/claviger/internal/cluster", "cmd/claviger/internal/compose", "cmd/claviger/internal/devpolicy",
+		"cmd/claviger/internal/guestlogs", "cmd/claviger/internal/history", "cmd/claviger/internal/prediction",
+		"cmd/claviger/internal/secretadmin", "cmd/claviger/internal/secretscan", "cmd/internal/container",
 	),
 	"cmd/claviger/internal/compose": {may: []string{"cmd/claviger/internal/compose/images", "cmd/claviger/internal/dotenv", "cmd/claviger/internal/files",
 		"cmd/claviger/internal/secretscan", "cmd/internal/container", "kds/api", "kds/govern"}},
@@ -567,11 +585,10 @@ var importTable = map[string]rule{
 	"deploy":                               {},
 	"deploy/inventory":                     {},
 	"cmd/claviger/internal/dev": groupRule(
-		"internal/buildmatch", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
-		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
-		"cmd/internal/simsite",
+		"cmd/claviger/internal/devpolicy", "cmd/claviger/internal/fnsettings", "cmd/claviger/internal/gcefirmware",
+		"cmd/claviger/internal/verification", "cmd/internal/daemon", "cmd/internal/simsite",
 	),
-	"cmd/claviger/internal/app":      groupRule("cmd/claviger/internal/policy", "cmd/claviger/internal/dev"),
+	"cmd/claviger/internal/app":      groupRule("cmd/claviger/internal/devpolicy"),
 	"cmd/claviger/internal/guest":    groupRule("cmd/internal/guest"),
 	"cmd/clavigerd":                  {may: append([]string{"*"}, shared...)},
 	"cmd/claviger-fn":                {may: append([]string{"*"}, shared...)},

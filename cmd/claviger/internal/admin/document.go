@@ -1,7 +1,10 @@
 package admin
 
 import (
+	"bytes"
 	"slices"
+
+	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/access"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -71,4 +74,25 @@ func (p *Plan) ChangesControl() bool {
 		return &govern.Document{Approvers: d.Approvers, Writers: d.Writers, Frozen: d.Frozen}
 	}
 	return !access.SameDocument(controlOf(p.InForce), controlOf(p.Document))
+}
+
+// DocumentText returns a policy document in YAML, the form that its owners edit.
+func DocumentText(d *govern.Document) ([]byte, error) { return encodeYAML(d) }
+
+// AllowText returns the YAML fragment of a policy that allows one build.
+func AllowText(a govern.Alternative) (string, error) {
+	text, err := encodeYAML(struct {
+		Allow []govern.Alternative `yaml:"allow"`
+	}{[]govern.Alternative{a}})
+	return string(text), err
+}
+
+func encodeYAML(d any) ([]byte, error) {
+	var b bytes.Buffer
+	e := yaml.NewEncoder(&b)
+	e.SetIndent(2)
+	if err := e.Encode(d); err != nil {
+		return nil, err
+	}
+	return b.Bytes(), e.Close()
 }

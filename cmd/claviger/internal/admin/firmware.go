@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/claviger/internal/endorsement"
 	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -17,7 +17,7 @@ func firmwareRemarks(old, d *govern.Document) (says []string) {
 	if old == nil {
 		return nil
 	}
-	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
+	for _, e := range endorsement.Lacking(firmwareEntries(old), firmwareEntries(d)) {
 		if allowsCodeOnFirmware(d, e) {
 			continue
 		}
@@ -32,8 +32,8 @@ func firmwareRemarks(old, d *govern.Document) (says []string) {
 
 // allowsCodeOnFirmware reports whether a document has an entry for the code and the firmware of e. Its RTMR0 may be another, because
 // that register changes with the firmware.
-func allowsCodeOnFirmware(d *govern.Document, e firmware.Entry) bool {
-	wanted, err := alternativesOf([]firmware.Entry{e})
+func allowsCodeOnFirmware(d *govern.Document, e endorsement.Entry) bool {
+	wanted, err := alternativesOf([]endorsement.Entry{e})
 	return err == nil && slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool {
 		return e.FirmwareIn(firmwareEntries(&govern.Document{Allow: []govern.Alternative{a}})) && buildmatch.SameCode(a, wanted[0])
 	})
@@ -41,18 +41,18 @@ func allowsCodeOnFirmware(d *govern.Document, e firmware.Entry) bool {
 
 // firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the
 // alternative in JSON, without its name and the firmware's measurement.
-func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
+func firmwareEntries(d *govern.Document) (entries []endorsement.Entry) {
 	for _, a := range d.Allow {
-		var e firmware.Entry
+		var e endorsement.Entry
 		switch {
 		case a.PCRs != nil:
 			continue // an Azure VM
 		case a.TDX != nil:
-			e = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
+			e = endorsement.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
 			a.TDX = new(*a.TDX) // copy it, so that d is not modified
 			a.TDX.MRTD = ""
 		case a.SNP != nil && a.SNP.FirmwareOnly && a.SNP.Measurement != "":
-			e = firmware.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}
+			e = endorsement.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}
 			a.SNP = new(*a.SNP)
 			a.SNP.Measurement = ""
 		default:
@@ -66,7 +66,7 @@ func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 }
 
 // alternativesOf is the inverse of firmwareEntries.
-func alternativesOf(entries []firmware.Entry) ([]govern.Alternative, error) {
+func alternativesOf(entries []endorsement.Entry) ([]govern.Alternative, error) {
 	list := make([]govern.Alternative, len(entries))
 	for i, e := range entries {
 		if err := json.Unmarshal([]byte(e.Build), &list[i]); err != nil {

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -208,4 +210,11 @@ func Inspect(ctx context.Context, v *connect.View, which string) (api.Policy, []
 		return p, nil, fmt.Errorf("%s has a statement that this release cannot show in full; update claviger: %w", p.Name, err)
 	}
 	return p, events, err
+}
+
+// RegisterReader adds the cluster's flags and --key to cmd, and binds them to r.
+func RegisterReader(r *Reader, s *cli.Streams, cmd *cobra.Command) {
+	r.Streams = s
+	r.Cluster.Register(s, cmd.Flags())
+	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key; you must be an approver of the policy")
 }

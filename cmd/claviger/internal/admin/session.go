@@ -74,3 +74,6 @@ func (s *Session) following(v *connect.View, kind govern.Kind, p *api.Policy) (*
 	}
 	return st, err
 }
+
+// ExpiresHelp is the help text of --expires.
+const ExpiresHelp = "last `day` on which the statement is valid, such as 2027-01-15; default in two weeks"

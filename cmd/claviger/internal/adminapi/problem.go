@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/audittrail"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -116,7 +116,7 @@ func codeOf(err error) string {
 		return admin.CodeUnavailable
 	case errors.Is(err, api.ErrTooLarge), refusedWith(api.CodeTooLarge):
 		return codeTooLarge
-	case errors.Is(err, api.ErrMalformed), errors.Is(err, audit.ErrCursor), refusedWith(api.CodeBadRequest):
+	case errors.Is(err, api.ErrMalformed), errors.Is(err, audittrail.ErrCursor), refusedWith(api.CodeBadRequest):
 		return admin.CodeInvalid
 	case refusedWith(api.CodeUnconfirmed):
 		return admin.CodeUnconfirmed

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/audittrail"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/kds/api"
@@ -118,14 +118,14 @@ func (r *request) getPolicy(ctx context.Context) (reply, error) {
 }
 
 type auditReply struct {
-	audit.Page
+	audittrail.Page
 	withWarnings
 }
 
 func (r *request) readAudit(ctx context.Context) (reply, error) {
 	out := &auditReply{}
 	err := r.cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		trail := audit.Trail{Client: v.Client, Policy: r.nameOrID(), Now: v.Target.Now, Session: r.newReader().Session}
+		trail := audittrail.Trail{Client: v.Client, Policy: r.nameOrID(), Now: v.Target.Now, Session: r.newReader().Session}
 		out.Page, err = trail.Read(ctx, r.cursor)
 		return err
 	})

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -17,7 +17,7 @@ type secretListReply struct {
 }
 
 func (r *request) listSecrets(ctx context.Context) (reply, error) {
-	list, _, err := secret.List(ctx, r.newReader(), r.team, r.nameOrID())
+	list, _, err := secretadmin.List(ctx, r.newReader(), r.team, r.nameOrID())
 	return &secretListReply{Secrets: append([]api.SecretInfo{}, list.Secrets...), Unconfirmed: list.Unconfirmed}, err
 }
 
@@ -71,12 +71,12 @@ func (r *request) changeSecret(ctx context.Context, in secretTarget, format stri
 	if err := api.CheckSecretName(in.Name); err != nil {
 		return nil, err
 	}
-	change, command := secret.Put, "put"
+	change, command := secretadmin.Put, "put"
 	if format == "" {
-		change, command = secret.Delete, "delete"
+		change, command = secretadmin.Delete, "delete"
 	}
 	r.logged = append(r.logged, "secret", in.Name)
-	version, warnings, err := change(ctx, r.cluster, r.srv.key, secret.Write{
+	version, warnings, err := change(ctx, r.cluster, r.srv.key, secretadmin.Write{
 		Policy: r.name, PolicyID: r.id, Name: in.Name, Format: format, Value: value, Expected: in.Expected,
 	})
 	if admin.Code(err) == admin.CodeNotAuthorized {
@@ -109,6 +109,6 @@ func (in *secretRequest) content() (format string, value []byte, err error) {
 		}
 		fields[name] = *text
 	}
-	value, err = secret.EncodeFields(fields)
+	value, err = secretadmin.EncodeFields(fields)
 	return api.SecretFields, value, err
 }

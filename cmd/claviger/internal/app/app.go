@@ -15,9 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/mail"
@@ -86,7 +85,7 @@ automatically.`,
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.url, "url", "http://127.0.0.1:8080", "`address` of the app's web host")
 	cmd.Flags().StringVar(&f.constraint, "policy", "",
-		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+
+		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+connect.DevTeam+
 			"/APP if there is one, else the build called APP")
 	cli.Renamed(cmd.Flags(), "constraint", "policy")
 	cmd.Flags().StringVar(&f.imageVersion, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
@@ -206,7 +205,7 @@ func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, nam
 	}
 	image := sim.App(name)
 	if f.imageVersion == image.Version {
-		p, err := v.Client.Policy(ctx, dev.DevPolicy(name))
+		p, err := v.Client.Policy(ctx, devpolicy.Name(name))
 		if err == nil {
 			f.constraint = "POLICY:" + p.ID.String()
 			return nil

@@ -17,12 +17,11 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
-	"github.com/claviger/claviger/cmd/claviger/internal/quote"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
@@ -45,7 +44,7 @@ type approveFlags struct {
 	node           string // address of the first node; it replaces statement and out
 	clusterID      string // the id that the operator has reviewed
 	keys, with     []string
-	trust          collateral.TrustFlags
+	trust          verification.TrustFlags
 }
 
 func clusterApproveCommand(s *cli.Streams) *cobra.Command {
@@ -87,24 +86,24 @@ With --statement, your signature and those from --with are written to --out. At 
 // genesisView is the output of 'cluster approve'. It describes a genesis statement. Nothing in it is verified unless
 // Evidence.OK is true.
 type genesisView struct {
-	ClusterID    string              `json:"cluster_id"`
-	Name         string              `json:"name"`
-	RootID       string              `json:"root_id"`
-	Simulated    bool                `json:"simulated"`
-	NodePolicy   []string            `json:"node_policy"`
-	Threshold    uint64              `json:"threshold"`
-	Operators    []string            `json:"operators"`            // public keys, hex
-	Recipients   []string            `json:"recipients,omitempty"` // age recipients of the recovery shares, in the order of the operators
-	OpenSlots    uint64              `json:"open_slots"`           // how many machines may join without a ticket that the operators sign for each
-	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key, and how often it may reschedule nodes
-	AWS          bool                `json:"aws,omitempty"`        // AWS evidence is allowed from the start
-	Machines     api.MachineLists    `json:"machines,omitzero"`
-	IdentityKey  string              `json:"identity_key"`
-	ManifestHash string              `json:"manifest_sha256"`
-	Evidence     *quote.Verdict      `json:"evidence"`
-	Approved     []string            `json:"approved,omitempty"`           // public keys of the operators who have signed
-	Approvals    string              `json:"approvals,omitempty"`          // file to which the approvals were written
-	AtNode       int                 `json:"signatures_at_node,omitempty"` // as the node reports it; not verified
+	ClusterID    string                `json:"cluster_id"`
+	Name         string                `json:"name"`
+	RootID       string                `json:"root_id"`
+	Simulated    bool                  `json:"simulated"`
+	NodePolicy   []string              `json:"node_policy"`
+	Threshold    uint64                `json:"threshold"`
+	Operators    []string              `json:"operators"`            // public keys, hex
+	Recipients   []string              `json:"recipients,omitempty"` // age recipients of the recovery shares, in the order of the operators
+	OpenSlots    uint64                `json:"open_slots"`           // how many machines may join without a ticket that the operators sign for each
+	Moves        *api.MovesAllowance   `json:"moves,omitempty"`      // the join key, and how often it may reschedule nodes
+	AWS          bool                  `json:"aws,omitempty"`        // AWS evidence is allowed from the start
+	Machines     api.MachineLists      `json:"machines,omitzero"`
+	IdentityKey  string                `json:"identity_key"`
+	ManifestHash string                `json:"manifest_sha256"`
+	Evidence     *verification.Verdict `json:"evidence"`
+	Approved     []string              `json:"approved,omitempty"`           // public keys of the operators who have signed
+	Approvals    string                `json:"approvals,omitempty"`          // file to which the approvals were written
+	AtNode       int                   `json:"signatures_at_node,omitempty"` // as the node reports it; not verified
 }
 
 // readStatement reads the genesis statement from the file of --statement, or fetches it from the node of --node. With
@@ -247,12 +246,12 @@ var errGenesisPolicy = errors.New("the node policy has a line that is not a cano
 
 // verifyGenesis decides whether an operator may sign the statement. The verdict also describes the enclave that generated
 // the identity key.
-func verifyGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time) *quote.Verdict {
+func verifyGenesis(st *node.Statement, m *api.Manifest, t *verification.Trust, now time.Time) *verification.Verdict {
 	// Judge the quote on its own first, so that the operator can read its claims even if the statement is refused.
-	j := &quote.Judge{Verifier: t.Verifier}
+	j := &verification.Judge{Verifier: t.Verifier}
 	c, err := attest.ParseCollateral(st.Collateral)
 	if err != nil {
-		return quote.Refused(err)
+		return verification.Refused(err)
 	}
 	v := j.Decide(st.Quote, c, nodepolicy.TimeToJudge(st.Quote, now))
 	if _, err := st.Verify(t.Verifier, now); err != nil {
@@ -281,7 +280,7 @@ func isCanonicalNodeConstraint(text string) bool {
 }
 
 // refusalStageOr returns the stage at which the evidence was refused. If the evidence was accepted, it returns the fallback.
-func refusalStageOr(v *quote.Verdict, fallback string) string {
+func refusalStageOr(v *verification.Verdict, fallback string) string {
 	if v.Stage != "" {
 		return v.Stage
 	}
@@ -291,7 +290,7 @@ func refusalStageOr(v *quote.Verdict, fallback string) string {
 // collectApprovals returns the approvals from the files of --with, together with new ones by the keys of --key. It
 // records the signers in view.
 func (f *approveFlags) collectApprovals(
-	s *cli.Streams, st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time, view *genesisView,
+	s *cli.Streams, st *node.Statement, m *api.Manifest, t *verification.Trust, now time.Time, view *genesisView,
 ) ([]api.Approval, error) {
 	for _, text := range m.NodePolicy {
 		if err := CheckNewConstraint(text); err != nil {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
@@ -41,7 +41,7 @@ func newGenesisFixtureIn(t *testing.T, dir string, world *sim.World) *genesisFix
 	t.Helper()
 	c := &genesisFixture{t: t, dir: dir, world: world, nodes: simcluster.New(world, t.TempDir(), nil)}
 	t.Cleanup(func() { c.nodes.Close() })
-	if err := collateral.WriteRoot(c.pathOf("root.pem"), c.world.Root()); err != nil {
+	if err := verification.WriteRoot(c.pathOf("root.pem"), c.world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 {

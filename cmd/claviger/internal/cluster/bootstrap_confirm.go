@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -33,7 +33,7 @@ func (t *Folder) confirmGenesis(ctx context.Context, keys []string) (waits bool,
 	if err != nil {
 		return false, err
 	}
-	trust := &collateral.Trust{Verifier: verifier}
+	trust := &verification.Trust{Verifier: verifier}
 	view.Evidence = verifyGenesis(&st, m, trust, now)
 	view.writeStatement(s.Err)
 	if !view.Evidence.OK {

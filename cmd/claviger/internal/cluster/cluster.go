@@ -9,7 +9,6 @@ package cluster
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -17,7 +16,7 @@ import (
 func Command(s *cli.Streams) *cobra.Command {
 	group := cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
 		clusterStatusCommand(s),
-		clusterstatus.MayStopCommand(s),
+		mayStopCommand(s),
 		clusterOperatorKeyCommand(s),
 		clusterNodeCommand(s),
 		clusterInitCommand(s),

@@ -8,20 +8,20 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/claviger/internal/endorsement"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
 
 func clusterFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var f policyFlags
-	var firmwareFlags firmware.Flags
+	var firmwareFlags endorsement.Flags
 	cmd := &cobra.Command{
 		Use: "firmware ENDORSEMENT", Short: "Add Google-signed firmware to the node policy, as an operator",
 		Long: `Verifies a Google launch endorsement, and creates a statement that adds its firmware to the node policy. Run this before
 Google rolls out the firmware, so that restarted nodes are not refused.
 
-` + firmware.HowItExtends + howToSign,
+` + endorsement.HowItExtends + howToSign,
 		Example: `  claviger cluster firmware next.binarypb --cluster cluster.json --key alice.key --out firmware.json
   claviger cluster firmware next.binarypb --cluster cluster.json --key bob.key --with firmware.json`,
 		Args: cobra.ExactArgs(1),
@@ -51,7 +51,7 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 
 // addFirmware builds the statement that adds the entries to the node policy. Each entry differs from a constraint in force
 // only in its firmware, so it may have the same weaknesses as that constraint.
-func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmware.Entry) (api.AdminBody, []string, error) {
+func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []endorsement.Entry) (api.AdminBody, []string, error) {
 	for _, e := range added {
 		f.add = append(f.add, firmwareConstraint(e))
 	}
@@ -66,7 +66,7 @@ func (f *policyFlags) checkFirmware(currentPolicy, proposedPolicy []string) (war
 	current := firmwareEntries(currentPolicy)
 	proposed := firmwareEntries(proposedPolicy)
 	// Each of these entries pairs a new build with a current firmware for which the proposal adds no build.
-	forgotten := firmware.Lacking(current, proposed)
+	forgotten := endorsement.Lacking(current, proposed)
 
 	var missingAdds []string
 	for _, e := range forgotten {
@@ -86,7 +86,7 @@ func (f *policyFlags) checkFirmware(currentPolicy, proposedPolicy []string) (war
 }
 
 // thenRemoveDropsFirmware reports whether the proposed policy allows the firmware of e, and --then-remove later removes it.
-func (f *policyFlags) thenRemoveDropsFirmware(e firmware.Entry, proposed []firmware.Entry) bool {
+func (f *policyFlags) thenRemoveDropsFirmware(e endorsement.Entry, proposed []endorsement.Entry) bool {
 	afterRemoval, hasThenRemove := f.then.(*api.NodePolicyChange)
 	if !hasThenRemove {
 		return false
@@ -96,7 +96,7 @@ func (f *policyFlags) thenRemoveDropsFirmware(e firmware.Entry, proposed []firmw
 }
 
 // firmwareConstraint returns the constraint that allows the build of e on its firmware.
-func firmwareConstraint(e firmware.Entry) string {
+func firmwareConstraint(e endorsement.Entry) string {
 	return firmwareTokens[e.TEE] + e.Firmware + " " + e.Build
 }
 
@@ -105,7 +105,7 @@ var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"
 
 // firmwareEntries splits canonical constraints into pairs of a firmware and a build. It skips the constraints that cannot
 // apply to Google's firmware. The Build of an entry is its constraint without the firmware tokens of the entry's TEE.
-func firmwareEntries(constraints []string) (entries []firmware.Entry) {
+func firmwareEntries(constraints []string) (entries []endorsement.Entry) {
 	for _, text := range constraints {
 		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
 			pinsPCRs := strings.Contains(text, " PCR")
@@ -117,7 +117,7 @@ func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 			rest := slices.DeleteFunc(slices.Clone(tokens), func(t string) bool { return strings.HasPrefix(t, firmwareTokens[tee]) })
 			for _, token := range tokens {
 				if value, ok := strings.CutPrefix(token, firmwareTokens[tee]); ok {
-					entries = append(entries, firmware.Entry{
+					entries = append(entries, endorsement.Entry{
 						TEE:      tee,
 						Firmware: value,
 						Build:    strings.Join(rest, " "),

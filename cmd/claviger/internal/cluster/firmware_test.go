@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/claviger/internal/endorsement"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -21,7 +21,7 @@ func TestFirmwareEntries(t *testing.T) {
 		"SNP:d KERNEL_HASHES SEC:STALE", "TD:e PCR4:4 SEC:STALE", "SNPKEY:f FIRMWARE_ONLY_UNSAFE SEC:STALE", "C:9 SEC:STALE",
 	})
 	const build = "RTMR0:0 RTMR1:1 SERVICETD:5 SEC:SECURE"
-	want := []firmware.Entry{
+	want := []endorsement.Entry{
 		{TEE: attest.TDX, Firmware: "a", Build: build, RTMR0: true}, {TEE: attest.TDX, Firmware: "b", Build: build, RTMR0: true},
 		{TEE: attest.SNP, Firmware: "c", Build: "FIRMWARE_ONLY_UNSAFE SEC:STALE"},
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/quote"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
@@ -39,12 +39,12 @@ func (f *setupFlags) register(cmd *cobra.Command) {
 
 // nodeView is the result of attesting a machine, and the output of 'cluster node'.
 type nodeView struct {
-	Simulated  bool              `json:"simulated"`
-	Constraint string            `json:"constraint,omitempty"`
-	Unnamed    string            `json:"unnamed,omitempty"`   // why there is no constraint
-	MachineID  api.ID            `json:"machine_id,omitzero"` // only from genuine evidence
-	Evidence   *quote.Verdict    `json:"evidence"`
-	Status     *manageapi.Status `json:"unverified_status"`
+	Simulated  bool                  `json:"simulated"`
+	Constraint string                `json:"constraint,omitempty"`
+	Unnamed    string                `json:"unnamed,omitempty"`   // why there is no constraint
+	MachineID  api.ID                `json:"machine_id,omitzero"` // only from genuine evidence
+	Evidence   *verification.Verdict `json:"evidence"`
+	Status     *manageapi.Status     `json:"unverified_status"`
 
 	quote     []byte
 	satisfies func([]string, nodepolicy.Machines) error // checks the verified evidence against a node policy
@@ -132,9 +132,9 @@ func (f *setupFlags) AttestMachine(ctx context.Context, s *cli.Streams, c *Machi
 		}
 		return nodepolicy.Check(admits.constraints, admits.machines, v, now)
 	}
-	judge := &quote.Judge{Verifier: verifier, Admit: admit}
+	judge := &verification.Judge{Verifier: verifier, Admit: admit}
 	if collateral, err := f.collateralFor(ctx, s, ev, verifier, now); err != nil {
-		view.Evidence = quote.Refused(err)
+		view.Evidence = verification.Refused(err)
 	} else {
 		view.Evidence = judge.Decide(ev.Quote, collateral, now)
 	}

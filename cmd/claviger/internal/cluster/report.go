@@ -23,7 +23,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/quote"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/client"
@@ -43,10 +43,10 @@ type siteReport struct {
 
 // nodeReport is the part of a siteReport that describes one node.
 type nodeReport struct {
-	Address  string            `json:"address"`
-	Door     *manageapi.Status `json:"unverified_status,omitempty"` // status from the setup endpoint; absent if that is closed
-	Evidence *quote.Verdict    `json:"evidence,omitempty"`
-	Quote    []byte            `json:"quote,omitempty"`
+	Address  string                `json:"address"`
+	Door     *manageapi.Status     `json:"unverified_status,omitempty"` // status from the setup endpoint; absent if that is closed
+	Evidence *verification.Verdict `json:"evidence,omitempty"`
+	Quote    []byte                `json:"quote,omitempty"`
 
 	EventLog      []byte   `json:"unverified_event_log,omitempty"`
 	RejectedQuote []byte   `json:"rejected_quote,omitempty"` // a quote that the node itself could not use
@@ -277,7 +277,7 @@ func (n *nodeReport) fetchEvidenceFromAPI(ctx context.Context, t *connect.Target
 			verified = v
 			return nil
 		}
-		judge := quote.Judge{Verifier: verifier, Admit: keepVerified}
+		judge := verification.Judge{Verifier: verifier, Admit: keepVerified}
 		n.Evidence = judge.Decide(ev.Quote, collateral, t.Now())
 		return verified, n.Evidence.Err
 	}

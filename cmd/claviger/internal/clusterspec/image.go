@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/claviger/internal/endorsement"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
@@ -83,7 +83,7 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 		p.Constraints = append(p.Constraints, c.String())
 	}
 	for _, name := range i.Firmware {
-		tokens, err := firmware.EndorsedTokens(s, cli.Below(dir, name), world)
+		tokens, err := endorsement.EndorsedTokens(s, cli.Below(dir, name), world)
 		if err != nil {
 			return nil, err
 		}

@@ -9,54 +9,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
-
-// MayStopCommand returns 'claviger cluster may-stop'.
-func MayStopCommand(s *cli.Streams) *cobra.Command {
-	var cluster connect.Flags
-	var wait bool
-	maxUnavailable := 1
-	cmd := &cobra.Command{
-		Use: "may-stop SLOT", Short: "Check whether a node can be stopped safely",
-		Long: `A node can be stopped safely if the cluster has a leader, and all other nodes are reachable, up-to-date voters that form
-a quorum. The command attests and queries each node. The leader can be stopped too, because it transfers leadership on
-SIGTERM. A node that has stopped and given up its vote counts as unavailable.
-
-If 'claviger cluster leave-on-stop' is on, --max-unavailable 2 or more also allows a stop that is safe only because the
-node gives up its vote. That stop must be clean. The answer says so, and whether new writes will be on one disk.
-For the last voter, the answer is always no. A yes comes with a warning if the join key is used up, or if the remaining
-quorum needs a node with a slow disk.
-
-The exit code is 0 if the node can be stopped, 1 if it cannot or the cluster is unreachable, and 2 for a usage error.
-
---wait waits up to --timeout for a yes. The command takes no lock, so stop nodes one at a time from a single program.
-The answer is also no if collateral is too old to readmit the node, or if the leader's clock or most clocks are two
-minutes off this machine's. The command cannot predict whether the node will satisfy the node policy after its restart.`,
-		Example: `  claviger cluster may-stop a --cluster cluster.json && systemctl restart clavigerd
-  claviger cluster may-stop a --cluster cluster.json --wait --timeout 10m
-  claviger cluster may-stop a --cluster cluster.json --max-unavailable 2    # of five nodes, when one is broken`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if maxUnavailable < 1 || maxUnavailable > api.MaxMembers {
-				return cli.Usagef("--max-unavailable %d: specify 1 to %d nodes, including the one to stop", maxUnavailable, api.MaxMembers)
-			}
-			if wait {
-				return awaitMayStop(cmd.Context(), &cluster, args[0], maxUnavailable)
-			}
-			return printMayStop(cmd.Context(), &cluster, args[0], maxUnavailable)
-		},
-	}
-	cluster.Register(s, cmd.Flags())
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the node may be stopped")
-	cmd.Flags().IntVar(&maxUnavailable, "max-unavailable", maxUnavailable, "`number` of nodes that may be unavailable at once, including the one to stop")
-	return cmd
-}
 
 // Stop says whether the node in a slot can be stopped safely. It is the output of 'cluster may-stop'.
 type Stop struct {
@@ -101,8 +58,8 @@ const maxHealthyLag = 1000
 // mayStopPollInterval is the time between two checks of --wait.
 const mayStopPollInterval = time.Second
 
-// printMayStop prints whether the node can be stopped. If it cannot, the returned error sets the exit code.
-func printMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
+// PrintMayStop prints whether the node can be stopped. If it cannot, the returned error sets the exit code.
+func PrintMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
 	return f.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 		stop, err := MayStop(Status(ctx, v), slot, maxUnavailable)
 		if err != nil {
@@ -118,8 +75,8 @@ func printMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavail
 	})
 }
 
-// awaitMayStop waits until the node can be stopped. It returns an error if the timeout expires first.
-func awaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
+// AwaitMayStop waits until the node can be stopped. It returns an error if the timeout expires first.
+func AwaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
 	ctx, cancel, err := f.Limited(ctx)
 	if err != nil {
 		return err

@@ -1,5 +1,5 @@
 // Package collateral implements 'claviger collateral', which fetches, shows, exports and imports the collateral that quote
-// verification needs. It also provides the collateral and root of trust flags that other commands share.
+// verification needs. Package verification has the flags that it shares with other commands.
 package collateral
 
 import (
@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -42,8 +43,8 @@ type part struct {
 }
 
 func collateralShowCommand(s *cli.Streams) *cobra.Command {
-	var f Files
-	var t TrustFlags
+	var f verification.Files
+	var t verification.TrustFlags
 	var bundle, dir, base string
 	cmd := &cobra.Command{
 		Use: "show", Short: "Show dates, evaluation numbers and CRL numbers of collateral",
@@ -61,10 +62,10 @@ verification.`,
 			if err != nil {
 				return err
 			}
-			if dir != "" && bundle == "" && f == (Files{}) {
-				return Reasoned(showDirectory(s, trust, cli.Below(base, dir)))
+			if dir != "" && bundle == "" && f == (verification.Files{}) {
+				return verification.Reasoned(showDirectory(s, trust, cli.Below(base, dir)))
 			}
-			if dir != "" || t.root != "" {
+			if dir != "" || t.Root != "" {
 				return cli.Usagef("--collateral-dir cannot be combined with a bundle or single files, and --root requires --collateral-dir: only directories are verified")
 			}
 			c, err := readParts(s, f, bundle, base)
@@ -85,9 +86,9 @@ verification.`,
 }
 
 // readParts reads the bundle or the separate files, whichever the user specified. Parts that were not given stay empty.
-func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral, error) {
+func readParts(s *cli.Streams, f verification.Files, bundle, base string) (*attest.Collateral, error) {
 	hasBundle := bundle != ""
-	hasParts := f != Files{}
+	hasParts := f != verification.Files{}
 	if hasBundle == hasParts { // both or neither
 		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --collateral-dir")
 	}
@@ -106,7 +107,7 @@ func showCollateral(s *cli.Streams, c *attest.Collateral, now time.Time) error {
 	}
 	expired := false
 	for i := range parts {
-		parts[i].DaysLeft = DaysLeft(parts[i].NextUpdate, now)
+		parts[i].DaysLeft = verification.DaysLeft(parts[i].NextUpdate, now)
 		expired = expired || now.After(parts[i].NextUpdate)
 	}
 	out := struct {

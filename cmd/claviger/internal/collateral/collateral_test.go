@@ -13,13 +13,11 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/kds/api"
 )
 
 // A fetch from a PCCS with a private CA fails before it sends a request, unless --ca-file names that CA.
@@ -36,7 +34,7 @@ func TestFetchFromPCCSWithItsOwnCA(t *testing.T) {
 	defer server.Close()
 	dir := t.TempDir()
 	root, ca := filepath.Join(dir, "root.pem"), filepath.Join(dir, "ca.pem")
-	if err := WriteRoot(root, world.Root()); err != nil {
+	if err := verification.WriteRoot(root, world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	raw := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
@@ -81,23 +79,6 @@ func TestParseSetName(t *testing.T) {
 	}
 }
 
-// Each error of package pcs has its own reason code, so that scripts can tell them apart. Only paste.ErrForm, for a damaged input
-// file, shares a code with another error.
-func TestReasonsAreDistinct(t *testing.T) {
-	t.Parallel()
-	seen := map[string]bool{}
-	for _, r := range reasons {
-		got, ok := Reasoned(&pcs.Error{Err: r.err}).(*collateralError)
-		if !ok || got.Reason() != r.name || (seen[r.name] && r.err != paste.ErrForm) {
-			t.Errorf("Reasoned(%v) = %v, want the unique reason %q", r.err, got, r.name)
-		}
-		seen[r.name] = true
-	}
-	if len(seen) < 20 || Reasoned(io.EOF) != io.EOF {
-		t.Errorf("got %d reasons; want at least 20, and unrelated errors left unchanged", len(seen))
-	}
-}
-
 // Line breaks in untrusted collateral must not produce rows that look like the command's own output.
 func TestCollateralCannotForgeOutputRows(t *testing.T) {
 	t.Parallel()
@@ -113,36 +94,12 @@ func TestCollateralCannotForgeOutputRows(t *testing.T) {
 	}
 }
 
-// A malicious host could send a claviger-dev folder together with its request for recovery shares. With that simulated root of trust
-// it could forge any quote, so a ceremony trusts a simulator only if --sim names it.
-func TestCeremoniesTrustOnlyAnExplicitSimulator(t *testing.T) {
-	t.Chdir(t.TempDir())
-	if err := os.Mkdir(simworld.DevDirectory, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	file := filepath.Join(simworld.DevDirectory, simworld.WorldFile)
-	world, err := sim.CreateWorld(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	m := &api.Manifest{Root: api.RootOfTrust{ID: world.Root().ID(), Simulated: true}}
-	for flag, simulated := range map[string]bool{"": false, file: true} {
-		trust, err := (&TrustFlags{sim: flag}).OpenFor(&cli.Streams{Err: io.Discard}, m)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if trust.Verifier.Root().Simulated != simulated {
-			t.Errorf("--sim %q: simulated root = %t, want %t", flag, !simulated, simulated)
-		}
-	}
-}
-
 // A PCCS that has stopped refreshing serves collateral that is valid for weeks, but admits no node.
 func TestCollateralThatAdmitsNoNodeGetsAWarning(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{'t'}, nil)
 	root := filepath.Join(t.TempDir(), "root.pem")
-	if err := WriteRoot(root, world.Root()); err != nil {
+	if err := verification.WriteRoot(root, world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	for days, wantWarning := range map[int]bool{0: false, 1: false, 5: true} {

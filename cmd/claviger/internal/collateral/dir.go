@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -20,12 +21,12 @@ type storedSet struct {
 var errInvalidSets = errors.New("sets are invalid or expired; fetch or import them again")
 
 // showDirectory verifies every set in a directory and prints when each one expires.
-func showDirectory(s *cli.Streams, t *Trust, dir string) error {
+func showDirectory(s *cli.Streams, t *verification.Trust, dir string) error {
 	list, err := listSets(dir)
 	if err != nil {
 		return err
 	}
-	d, err := t.Directory(dir, ChoiceFlags{})
+	d, err := t.Directory(dir, verification.ChoiceFlags{})
 	if err != nil {
 		return err
 	}
@@ -37,12 +38,12 @@ func showDirectory(s *cli.Streams, t *Trust, dir string) error {
 		set, err := d.Load(r)
 		if err == nil {
 			k.OK = true
-			k.setReport = new(t.describeSet(set))
+			k.setReport = new(describeSet(t, set))
 		} else {
 			bad++
 			k.Error = err.Error()
-			if e, ok := errors.AsType[*collateralError](Reasoned(err)); ok {
-				k.Reason = e.reason
+			if e, ok := errors.AsType[*verification.CollateralError](verification.Reasoned(err)); ok {
+				k.Reason = e.Reason()
 			}
 		}
 		sets = append(sets, k)

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -68,7 +69,7 @@ func parseSetName(file string) (pcs.Request, bool) {
 
 func collateralExportCommand(s *cli.Streams) *cobra.Command {
 	var set setFlags
-	var t TrustFlags
+	var t verification.TrustFlags
 	var dir, out string
 	cmd := &cobra.Command{
 		Use: "export", Short: "Export a collateral set from a directory as a bundle",
@@ -87,7 +88,7 @@ quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 			if err != nil {
 				return err
 			}
-			return Reasoned(exportSet(s, trust, dir, out, set))
+			return verification.Reasoned(exportSet(s, trust, dir, out, set))
 		},
 	}
 	set.registerFlags(cmd)
@@ -98,7 +99,7 @@ quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 	return cmd
 }
 
-func exportSet(s *cli.Streams, t *Trust, dir, out string, which setFlags) error {
+func exportSet(s *cli.Streams, t *verification.Trust, dir, out string, which setFlags) error {
 	r, err := chooseSet(s, dir, which)
 	if err != nil {
 		return err
@@ -111,7 +112,7 @@ func exportSet(s *cli.Streams, t *Trust, dir, out string, which setFlags) error 
 	if err != nil {
 		return err
 	}
-	report := t.describeSet(set)
+	report := describeSet(t, set)
 	report.Bundle, report.PCKIssuer, err = writeSet(set, out)
 	if err != nil {
 		return err
@@ -139,9 +140,9 @@ func chooseSet(s *cli.Streams, dir string, which setFlags) (pcs.Request, error) 
 }
 
 type importFlags struct {
-	trust             TrustFlags
-	choice            ChoiceFlags
-	files             Files // files.Quote serves only as a source of the PCK CA chain
+	trust             verification.TrustFlags
+	choice            verification.ChoiceFlags
+	files             verification.Files // files.Quote serves only as a source of the PCK CA chain
 	dir, bundle, base string
 	issuer            string
 }
@@ -163,11 +164,11 @@ or ` + issuerName("processor") + ` next to the bundle, or --collateral-dir.`,
     --root-crl root.der --tcb-chain chain.pem --quote quote.bin
   claviger collateral import --collateral-dir collateral --amd-crl Genoa.crl`,
 		Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return Reasoned(f.run(s)) },
+		RunE: func(*cobra.Command, []string) error { return verification.Reasoned(f.run(s)) },
 	}
 	flags := cmd.Flags()
 	f.trust.Register(flags)
-	f.choice.registerFlags(cmd)
+	f.choice.Register(cmd)
 	f.files.RegisterCollateral(flags)
 	flags.StringVar(&f.dir, "collateral-dir", "", "`directory` to keep the set in; made if it does not exist")
 	cli.Renamed(flags, "dir", "collateral-dir")
@@ -182,7 +183,7 @@ func (f *importFlags) run(s *cli.Streams) error {
 	parts := f.files
 	parts.Quote = ""
 	hasBundle := f.bundle != ""
-	hasParts := parts != Files{}
+	hasParts := parts != verification.Files{}
 	switch {
 	case f.dir == "" || hasBundle == hasParts: // equal means both or neither
 		return cli.Usagef("specify --collateral-dir, and either --bundle or the five parts of the collateral")
@@ -198,7 +199,7 @@ func (f *importFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	hasIntelFlags := f.issuer != "" || f.choice != ChoiceFlags{}
+	hasIntelFlags := f.issuer != "" || f.choice != verification.ChoiceFlags{}
 	if isAMDBundle(raw) && hasIntelFlags {
 		return cli.Usagef("--pck-issuer, --update and --evaluation have no effect for AMD's list")
 	}
@@ -218,7 +219,7 @@ func (f *importFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	report := t.describeSet(set)
+	report := describeSet(t, set)
 	report.setStoredPaths(f.dir, set)
 	return s.Print(report, func(w io.Writer) { report.writeText(w) })
 }
@@ -240,7 +241,7 @@ func (f *importFlags) readBundle(s *cli.Streams) ([]byte, error) {
 	}
 	parts := f.files
 	parts.Quote = "-" // a placeholder: Missing requires a quote, but an import does not
-	if err := parts.Missing(FlagName); err != nil {
+	if err := parts.Missing(verification.FlagName); err != nil {
 		return nil, err
 	}
 	c, err := parts.Collateral(s, f.base)

@@ -10,17 +10,15 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// MaxKeyFile is the maximum size of an API key file, in bytes.
-const MaxKeyFile = 1 << 10
-
 type fetchFlags struct {
 	set            setFlags
-	trust          TrustFlags
+	trust          verification.TrustFlags
 	url            string
 	rootCRLURL     string
 	amdURL         string
@@ -53,7 +51,7 @@ the field "reason" identifies the cause.`,
   claviger collateral fetch --tee sgx --fmspc 00606a000000 --update early --api-key-file key.txt
   claviger collateral fetch --tee snp --ca Genoa --collateral-dir collateral`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return Reasoned(f.run(cmd, s)) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return verification.Reasoned(f.run(cmd, s)) },
 	}
 	flags := cmd.Flags()
 	f.set.registerFlags(cmd)
@@ -109,7 +107,7 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if err != nil {
 		return mentionStoredSet(err, d, r)
 	}
-	report := t.describeSet(set)
+	report := describeSet(t, set)
 	if d != nil {
 		if err := d.Save(set); err != nil {
 			return mentionStoredSet(err, d, r)
@@ -125,7 +123,7 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	return s.Print(report, func(w io.Writer) { report.writeText(w) })
 }
 
-func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
+func (f *fetchFlags) newClient(s *cli.Streams, t *verification.Trust) (*pcs.Client, error) {
 	config := pcs.Config{
 		Verifier:       t.Verifier,
 		RootCRLURL:     f.rootCRLURL,
@@ -136,7 +134,7 @@ func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 		Logger:         cli.Logger(s, false),
 	}
 	if f.keyFile != "" {
-		raw, err := s.ReadText(f.keyFile, MaxKeyFile)
+		raw, err := s.ReadText(f.keyFile, verification.MaxKeyFile)
 		if err != nil {
 			return nil, err
 		}
@@ -173,7 +171,7 @@ func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 
 // openDirectory opens the directory in which to store the set, and creates it if needed. It returns nil if the user gave
 // --out without --collateral-dir.
-func (f *fetchFlags) openDirectory(t *Trust) (*pcs.Directory, error) {
+func (f *fetchFlags) openDirectory(t *verification.Trust) (*pcs.Directory, error) {
 	if f.dir == "" && f.out != "" {
 		return nil, nil
 	}

@@ -1,4 +1,5 @@
-// Package connect defines the flags that select a cluster or a simulated enclave, and opens clients from them.
+// Package connect defines the flags that select a cluster, a simulated enclave or a key. It opens clients from them,
+// and watchers of a cluster's published log.
 package connect
 
 import (

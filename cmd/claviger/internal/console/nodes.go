@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 )
@@ -144,7 +144,7 @@ func collateralFindings(c *clusterstatus.View, now time.Time) []finding {
 		if len(slots) > 1 {
 			who = "Nodes " + strings.Join(slots, ", ") + " wait"
 		}
-		expiry := "It expires in " + countOf(collateral.DaysLeft(firstExpiry, now), "day", "days") + "."
+		expiry := "It expires in " + countOf(verification.DaysLeft(firstExpiry, now), "day", "days") + "."
 		if !firstExpiry.After(now) {
 			f.Grade = gradeStops
 			expiry = "It has expired."

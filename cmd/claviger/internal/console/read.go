@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -304,10 +304,10 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 
 		SameCluster string `json:"same_cluster"` // flags for the commands on the page
 
-		Inventory        *admin.Inventory `json:"inventory,omitempty"`
-		InventoryProblem string           `json:"inventory_problem,omitempty"`
-		Secrets          *secret.Overview `json:"secrets,omitempty"`
-		SecretsProblem   string           `json:"secrets_problem,omitempty"`
+		Inventory        *admin.Inventory      `json:"inventory,omitempty"`
+		InventoryProblem string                `json:"inventory_problem,omitempty"`
+		Secrets          *secretadmin.Overview `json:"secrets,omitempty"`
+		SecretsProblem   string                `json:"secrets_problem,omitempty"`
 	}{Effects: map[string]*admin.Trial{}, SameCluster: r.Cluster.SameCluster()}
 	var p api.Policy
 	err := r.Cluster.WithCompliantMember(req.Context(), func(ctx context.Context, v *connect.View) error {
@@ -331,7 +331,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 	if err != nil {
 		out.InventoryProblem = cli.Plain(err.Error())
 	}
-	out.Secrets, err = secret.OverviewOf(req.Context(), &r.Reader, p.Name)
+	out.Secrets, err = secretadmin.OverviewOf(req.Context(), &r.Reader, p.Name)
 	if err != nil {
 		out.SecretsProblem = cli.Plain(err.Error())
 	}

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/audittrail"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
@@ -34,7 +34,7 @@ type trails struct {
 // trailTail is the end of one audit trail. Its lists are bounded, and have the newest element last.
 type trailTail struct {
 	policy  api.PolicyLine
-	source  audit.Trail        // without Client and Now
+	source  audittrail.Trail   // without Client and Now
 	history buildmatch.History // as of the last visit
 	cursor  string
 	visited time.Time
@@ -42,7 +42,7 @@ type trailTail struct {
 	problem string // why the last refresh has not reached the end
 
 	releases, refusals []trailEvent
-	gaps               []audit.Line
+	gaps               []audittrail.Line
 }
 
 // trailEvent is a key release, or a number of equal refusals.
@@ -134,7 +134,7 @@ func (r *consoleReader) listTrails(ctx context.Context) error {
 				tail = &trailTail{}
 			}
 			tail.policy = p
-			tail.source = audit.Trail{Policy: p.ID.String(), Session: session}
+			tail.source = audittrail.Trail{Policy: p.ID.String(), Session: session}
 			listed[p.ID] = tail
 		}
 	}
@@ -144,7 +144,7 @@ func (r *consoleReader) listTrails(ctx context.Context) error {
 
 var errTrailBehind = errors.New("the console is still reading, so newer lines may be missing")
 
-func (t *trailTail) readToEnd(ctx context.Context, source audit.Trail, deadline time.Time) error {
+func (t *trailTail) readToEnd(ctx context.Context, source audittrail.Trail, deadline time.Time) error {
 	if time.Now().After(deadline) {
 		return errTrailBehind
 	}
@@ -175,7 +175,7 @@ func (t *trailTail) recordOutcome(err error) {
 		t.problem = ""
 	case isNoApprover(err):
 		*t = trailTail{policy: t.policy, denied: true, problem: "only a policy's approvers may read its audit trail"}
-	case errors.Is(err, audit.ErrCursor): // the cluster continues another history
+	case errors.Is(err, audittrail.ErrCursor): // the cluster continues another history
 		*t = trailTail{policy: t.policy, problem: errTrailBehind.Error()}
 	default:
 		t.problem = cli.Plain(fmt.Sprintf("%.*s", maxReasonText, err))
@@ -188,7 +188,7 @@ func isNoApprover(err error) bool {
 	return ok && problem.Code == api.CodeStatement && problem.Stage == "signatures"
 }
 
-func (t *trailTail) addPage(page audit.Page) {
+func (t *trailTail) addPage(page audittrail.Page) {
 	t.cursor = page.Next
 	for _, l := range keepLast(page.Lines, maxTrailEvents) {
 		t.releases = keepLast(append(t.releases, trailEventOf(l)), maxTrailEvents)
@@ -202,7 +202,7 @@ func (t *trailTail) addPage(page audit.Page) {
 		}
 		t.refusals = keepLast(append(t.refusals, e), maxTrailEvents)
 	}
-	t.gaps = slices.DeleteFunc(t.gaps, audit.Line.IsOutage)
+	t.gaps = slices.DeleteFunc(t.gaps, audittrail.Line.IsOutage)
 	t.gaps = keepLast(append(t.gaps, page.Gaps...), maxEvents)
 }
 
@@ -237,7 +237,7 @@ func (t *trailTail) selectEvents(list []trailEvent, filter trailFilter) (selecte
 	return selected
 }
 
-func trailEventOf(l audit.Line) trailEvent {
+func trailEventOf(l audittrail.Line) trailEvent {
 	return trailEvent{Time: l.Time, Count: l.Count, measurements: l.Build, trailSubject: trailSubject{
 		Policy:  l.Policy,
 		Request: sanitizeText(l.Request(), maxReasonText),

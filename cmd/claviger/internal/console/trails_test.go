@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/audittrail"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -15,11 +15,11 @@ import (
 func TestTrailKeepsItsNewestLines(t *testing.T) {
 	t.Parallel()
 	tail := &trailTail{history: historyOf(nil)}
-	refusal := audit.Line{Kind: "key", Code: api.CodePolicyDenied, Count: 2}
-	tail.addPage(audit.Page{Gaps: []audit.Line{{Reason: "node_silent", Detail: "silent"}, {Reason: api.GapEvicted, Detail: "evicted"}}})
+	refusal := audittrail.Line{Kind: "key", Code: api.CodePolicyDenied, Count: 2}
+	tail.addPage(audittrail.Page{Gaps: []audittrail.Line{{Reason: "node_silent", Detail: "silent"}, {Reason: api.GapEvicted, Detail: "evicted"}}})
 	for i := range 2 * maxTrailEvents {
-		release := audit.Line{BuildID: fmt.Sprint(i), Time: time.Unix(int64(i/10), 0)}
-		tail.addPage(audit.Page{Lines: []audit.Line{release}, Refusals: []audit.Line{refusal}})
+		release := audittrail.Line{BuildID: fmt.Sprint(i), Time: time.Unix(int64(i/10), 0)}
+		tail.addPage(audittrail.Page{Lines: []audittrail.Line{release}, Refusals: []audittrail.Line{refusal}})
 	}
 	view := viewOfTrails([]*trailTail{tail}, trailFilter{})
 	if len(tail.releases) != maxTrailEvents || view.Releases[0].Build != "1999" {
@@ -37,8 +37,8 @@ func TestFilterFindsAnOlderBuildByName(t *testing.T) {
 	t.Parallel()
 	old, current := enclaveEntry("orders-1", "a1"), enclaveEntry("orders-2", "b2")
 	tail := &trailTail{policy: api.PolicyLine{Name: "acme/orders"}, history: historyOf([]govern.Alternative{old}, []govern.Alternative{current})}
-	releaseTo := func(entry govern.Alternative) audit.Page {
-		return audit.Page{Lines: []audit.Line{{Build: api.Build{TEE: "sgx", Measurement: entry.SGX.Enclave}}}}
+	releaseTo := func(entry govern.Alternative) audittrail.Page {
+		return audittrail.Page{Lines: []audittrail.Line{{Build: api.Build{TEE: "sgx", Measurement: entry.SGX.Enclave}}}}
 	}
 	tail.addPage(releaseTo(old))
 	for range 2 * maxEvents {
@@ -60,7 +60,7 @@ func TestFilterFindsAnOlderBuildByName(t *testing.T) {
 func TestUnreadTrailsAreNamed(t *testing.T) {
 	t.Parallel()
 	late := &trailTail{policy: api.PolicyLine{Name: "acme/late"}}
-	late.recordOutcome(late.readToEnd(t.Context(), audit.Trail{}, time.Time{}))
+	late.recordOutcome(late.readToEnd(t.Context(), audittrail.Trail{}, time.Time{}))
 	denied := &trailTail{policy: api.PolicyLine{Name: "acme/theirs"}, releases: make([]trailEvent, 1)}
 	denied.recordOutcome(&api.Problem{Code: api.CodeStatement, Stage: "signatures"})
 	view := viewOfTrails([]*trailTail{late, denied}, trailFilter{})

@@ -11,7 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/fn"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/internal/backup"
@@ -46,7 +47,7 @@ Each step is checked, and the exit code is 1 if one fails. With --json, each ste
 // DevCommand returns the command 'claviger dev'.
 func DevCommand(s *cli.Streams) *cobra.Command {
 	var o simsite.DevOptions
-	var limits fn.DevLimits
+	var limits fnsettings.DevLimits
 	var verbose, aws bool
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a simulated cluster with a function host until interrupted",
@@ -116,7 +117,7 @@ func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
 		if v.FromLeader(ctx).AWS {
 			return nil
 		}
-		return submitAsOperator(ctx, v, s, d.Operator, &api.AWSSwitch{Allow: true})
+		return devpolicy.SubmitAsOperator(ctx, v, s, d.Operator, &api.AWSSwitch{Allow: true})
 	})
 }
 
@@ -138,7 +139,7 @@ func devClusterFlags(s *cli.Streams, d *simsite.Dev) string {
 
 func printDev(w io.Writer, d *simsite.Dev, clusterFlags string) {
 	hostFlag := ""
-	if d.Functions != fn.DefaultHost {
+	if d.Functions != fnsettings.DefaultHost {
 		hostFlag = " --host " + remedy.Word(d.Functions)
 	}
 	table := cli.Rows{W: w}

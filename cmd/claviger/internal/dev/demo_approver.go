@@ -8,6 +8,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -33,7 +34,7 @@ func newDemoApprover(s *cli.Streams) (*demoApprover, error) {
 	return &demoApprover{streams: s, key: key}, nil
 }
 
-func (a *demoApprover) PublicKey() string { return publicLine(a.key) }
+func (a *demoApprover) PublicKey() string { return devpolicy.PublicLine(a.key) }
 
 // Sign passes the statement through the gate, as the commands for policies do.
 func (a *demoApprover) Sign(ctx context.Context, cluster *client.Client, statement *govern.Statement) ([]byte, error) {

@@ -16,10 +16,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/fn"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
@@ -110,7 +110,7 @@ func (a *newApp) create(ctx context.Context, s *cli.Streams, dir string, t progr
 	}
 	a.dir = dir
 	a.name = filepath.Base(full)
-	if !fn.ProjectName.MatchString(a.name) {
+	if !fnsettings.ProjectName.MatchString(a.name) {
 		return cli.Usagef("the folder name becomes the app's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", a.name)
 	}
 	pinned, err := a.loadClusterFile(s)
@@ -228,14 +228,14 @@ func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
 	case a.pendingPolicy != nil:
 		fmt.Fprint(w, "\nThe cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:\n\n")
 		fmt.Fprint(w, exportLine)
-		fmt.Fprintf(w, "  claviger cluster team %s --member %s.pub --key %s\n", policy.DevTeam, approver, operator)
+		fmt.Fprintf(w, "  claviger cluster team %s --member %s.pub --key %s\n", connect.DevTeam, approver, operator)
 		fmt.Fprintf(w, "  claviger policy propose %s --key %s\n", file, approver)
 	case a.allowCommand != "":
-		fmt.Fprintf(w, "\nTo give this program the keys of the existing policy %s, allow its build. Otherwise choose another name.\n\n", DevPolicy(a.name))
+		fmt.Fprintf(w, "\nTo give this program the keys of the existing policy %s, allow its build. Otherwise choose another name.\n\n", devpolicy.Name(a.name))
 		fmt.Fprintf(w, "%s  %s\n", exportLine, a.allowCommand)
 	case a.approver != "":
 		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n",
-			DevPolicy(a.name), a.approver)
+			devpolicy.Name(a.name), a.approver)
 	case a.policy == "":
 		why := "Only this exact build will be able to read the app's data."
 		if a.hardware {

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/mod/modfile"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/fn"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -71,7 +71,7 @@ func (t sealTemplate) writeOnlyPin(ctx context.Context, s *cli.Streams, dir, nam
 	a := t.app
 	a.dir = dir
 	a.name = name
-	if a.policy == "" && !fn.ProjectName.MatchString(name) {
+	if a.policy == "" && !fnsettings.ProjectName.MatchString(name) {
 		return cli.Usagef("%q cannot name a development policy: use up to 64 of a-z, 0-9 and '-', or pass --policy", name)
 	}
 	pinned, err := a.loadClusterFile(s)

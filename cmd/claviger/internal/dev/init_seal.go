@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
@@ -97,7 +97,7 @@ func (t sealTemplate) pinPolicy(ctx context.Context, s *cli.Streams, pinned *clu
 		if err != nil {
 			return connect.Unreached(err)
 		}
-		pin, err := policy.PinOf(ctx, s, v, &p)
+		pin, err := minimums.PinOf(ctx, s, v, &p)
 		if err != nil {
 			return err
 		}

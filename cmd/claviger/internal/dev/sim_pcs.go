@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/sim"
@@ -79,7 +79,7 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	if f.rootOut != "" {
-		if err := collateral.WriteRoot(f.rootOut, world.Root()); err != nil {
+		if err := verification.WriteRoot(f.rootOut, world.Root()); err != nil {
 			return err
 		}
 	}
@@ -117,7 +117,7 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 func (f *pcsFlags) newServer(s *cli.Streams, world *sim.World) (*pcsserver.Server, error) {
 	config := pcsserver.Config{PKI: world.PKI(), Clock: world.Now, PCCS: !f.intel}
 	if f.keyFile != "" {
-		raw, err := s.ReadText(f.keyFile, collateral.MaxKeyFile)
+		raw, err := s.ReadText(f.keyFile, verification.MaxKeyFile)
 		if err != nil {
 			return nil, err
 		}

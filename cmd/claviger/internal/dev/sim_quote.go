@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
@@ -58,7 +58,7 @@ under the simulated world's root of trust.`,
 				return err
 			}
 			if rootOut != "" {
-				if err := collateral.WriteRoot(rootOut, w.Root()); err != nil {
+				if err := verification.WriteRoot(rootOut, w.Root()); err != nil {
 					return err
 				}
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
@@ -93,7 +94,7 @@ func (f *fnFlags) withDevLimitAdvice(err error, l client.Limits) error {
 		}
 		for _, size := range sizes {
 			if size.bytes > 0 {
-				flags += fmt.Sprintf(" --%s %dMiB", size.name, ceilMebibytes(size.bytes))
+				flags += fmt.Sprintf(" --%s %dMiB", size.name, fnsettings.CeilMebibytes(size.bytes))
 			}
 		}
 		if l.Time > 0 {
@@ -106,9 +107,6 @@ func (f *fnFlags) withDevLimitAdvice(err error, l client.Limits) error {
 	return fmt.Errorf("%w\nOn your own machine, start the function host with 'claviger dev%s'", err, flags)
 }
 
-// ceilMebibytes converts n bytes to MiB, rounding up.
-func ceilMebibytes(n int64) int { return int((n + 1<<20 - 1) >> 20) }
-
 // checkHostURL checks that text is a valid URL for a function host. The error begins with where, the name of the flag or
 // setting.
 func checkHostURL(where, text string) error {
@@ -119,7 +117,7 @@ func checkHostURL(where, text string) error {
 	if !strings.Contains(text, "://") {
 		return cli.Usagef("%s: %.80q is not a valid URL: write http://%s", where, text, strings.TrimLeft(text, "/"))
 	}
-	return cli.Usagef("%s: %.80q is not a valid URL of a function host: use the form %s", where, text, DefaultHost)
+	return cli.Usagef("%s: %.80q is not a valid URL of a function host: use the form %s", where, text, fnsettings.DefaultHost)
 }
 
 // isHTTPURL reports whether text is an http or https URL with a host.
@@ -136,74 +134,6 @@ func noArguments(cmd *cobra.Command, args []string) error {
 		}
 	}
 	return cobra.NoArgs(cmd, args)
-}
-
-// DevLimits holds the flags of 'claviger dev' that set the maximum limits for projects. They use the same names and
-// value syntax as the limits in project.yaml.
-type DevLimits struct {
-	fnLimits
-	snapshot, storage string
-}
-
-// Register adds the flags to cmd.
-func (l *DevLimits) Register(cmd *cobra.Command) {
-	for _, f := range []struct {
-		to         *string
-		name, text string
-	}{
-		{&l.Memory, "memory", "maximum for a project's limits.memory, a `size` such as 256MiB"},
-		{&l.Time, "time", "maximum for a project's limits.time, a `duration` such as 30s"},
-		{&l.Bundle, "bundle", "maximum for a project's limits.bundle, a `size`"},
-		{&l.Arguments, "arguments", "maximum for a project's limits.arguments, a `size`"},
-		{&l.Result, "result", "maximum for a project's limits.result, a `size`"},
-		{&l.snapshot, "snapshot", "`size` that a bundle may leave in memory once it is evaluated; default 24MiB"},
-		{&l.storage, "storage", "`size` of one project's data; default 64MiB"},
-	} {
-		cmd.Flags().StringVar(f.to, f.name, "", f.text)
-	}
-}
-
-// Parse returns the maximum limits that a project may request, and the values of --snapshot and --storage in MiB. The
-// value of a flag that is not set is zero.
-func (l *DevLimits) Parse() (most client.Limits, snapshot, storage int, err error) {
-	const (
-		maxSnapshotMiB = 64
-		maxStorageMiB  = 16 << 10
-	)
-	most, err = l.fnLimits.parse("claviger dev")
-	if err != nil {
-		return most, 0, 0, err
-	}
-	snapshot, err = parseMiBFlag("snapshot", l.snapshot, maxSnapshotMiB)
-	if err != nil {
-		return most, 0, 0, err
-	}
-	storage, err = parseMiBFlag("storage", l.storage, maxStorageMiB)
-	if err != nil {
-		return most, 0, 0, err
-	}
-
-	// Encoding the settings validates the limits.
-	if _, err := (client.Settings{Limits: most}).Encode(); err != nil {
-		return most, 0, 0, cli.Usagef("%s", strings.TrimPrefix(err.Error(), client.ErrFormat.Error()+": "))
-	}
-	return most, snapshot, storage, nil
-}
-
-// parseMiBFlag parses the value of the named size flag and returns it in MiB, rounded up. An empty value gives zero.
-func parseMiBFlag(name, text string, maxMiB int) (int, error) {
-	if text == "" {
-		return 0, nil
-	}
-	n, err := parseSize(text)
-	if err != nil {
-		return 0, cli.Usagef("--%s: %w", name, err)
-	}
-	mib := ceilMebibytes(n)
-	if mib > maxMiB {
-		return 0, cli.Usagef("--%s: at most %dMiB", name, maxMiB)
-	}
-	return mib, nil
 }
 
 // warnOfMissingFunctions prints a warning for each function that the settings name but the code does not export.

@@ -185,7 +185,7 @@ func (f *fnFlags) buildBundle(s *cli.Streams, p *fnProject, entry string) (*fnCo
 // limits.bundle can raise it. A Python project defaults to client.MostCode, the highest limit that a project can
 // request.
 func (p *fnProject) maxCodeSize() int64 {
-	l, _ := p.Limits.parse("") // invalid limits are reported when the project is deployed
+	l, _ := p.Limits.Parse("") // invalid limits are reported when the project is deployed
 	if p.isPython() && l.Bundle == 0 {
 		return client.MostCode
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
 )
@@ -66,7 +67,7 @@ Once a project lists callers, nobody else can call it.`,
 }
 
 func fnKey(s *cli.Streams, dir, name string) error {
-	if !ProjectName.MatchString(name) {
+	if !fnsettings.ProjectName.MatchString(name) {
 		return cli.Usagef("%q is not a valid name for a key: use up to 64 of a-z, 0-9 and '-'", name)
 	}
 	key := make([]byte, client.CallerKeySize)

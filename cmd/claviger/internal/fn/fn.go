@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/userinput"
@@ -110,7 +111,7 @@ type fnFlags struct {
 func (f *fnFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
-	cmd.Flags().StringVar(&f.host, "host", "", "`URL` of the function host; default taken from "+projectFile+", or "+DefaultHost)
+	cmd.Flags().StringVar(&f.host, "host", "", "`URL` of the function host; default taken from "+projectFile+", or "+fnsettings.DefaultHost)
 }
 
 // repeatFlags returns the flags that select the same project, cluster and host, for use in a suggested command. Each
@@ -228,7 +229,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 // target.
 func (f *fnFlags) newClient(ctx context.Context, host string, to client.Target) (*client.Client, error) {
 	if !isHTTPURL(host) {
-		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
+		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), fnsettings.DefaultHost)
 	}
 	key, err := f.runtimeKey(ctx, host, to.Runtime)
 	if err != nil {
@@ -262,7 +263,7 @@ func (f *fnFlags) hostToCall() (host string, err error) {
 		return f.host, checkHostURL("--host", f.host)
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, projectFile)); errors.Is(err, fs.ErrNotExist) {
-		return DefaultHost, nil
+		return fnsettings.DefaultHost, nil
 	}
 	p, err := f.loadProject()
 	if err != nil {

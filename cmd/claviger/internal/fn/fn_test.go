@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -75,8 +76,8 @@ func TestLimitsOfDev(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Env: []string{connect.SimVariable + "=world.json"}}
 	f := &fnFlags{cluster: connect.Flags{Streams: s}}
-	wants := fnLimits{Memory: "256MiB", Time: "30s", Bundle: "1500KiB", Arguments: "2MiB", Result: "3MiB"}
-	asked, err := wants.parse("")
+	wants := fnsettings.Limits{Memory: "256MiB", Time: "30s", Bundle: "1500KiB", Arguments: "2MiB", Result: "3MiB"}
+	asked, err := wants.Parse("")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,7 @@ func TestLimitsOfDev(t *testing.T) {
 	if !found {
 		t.Fatalf("the refusal names no command: %s", refusal)
 	}
-	cmd, l := &cobra.Command{}, DevLimits{}
+	cmd, l := &cobra.Command{}, fnsettings.DevLimits{}
 	l.Register(cmd)
 	if err := cmd.ParseFlags(strings.Fields(strings.TrimSuffix(command, "'"))); err != nil {
 		t.Fatal(err)
@@ -112,7 +113,7 @@ func TestLimitsOfDev(t *testing.T) {
 	for flag, want := range map[string]string{
 		"--memory=1GiB": "512 MiB", "--memory=64": "not a valid size", "--time=10m": "5m0s", "--snapshot=1GiB": "--snapshot: at most 64MiB", "--storage=x": "--storage",
 	} {
-		cmd, l := &cobra.Command{}, DevLimits{}
+		cmd, l := &cobra.Command{}, fnsettings.DevLimits{}
 		l.Register(cmd)
 		if err := cmd.ParseFlags([]string{flag}); err != nil {
 			t.Fatal(err)

@@ -20,15 +20,13 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
-
-// ProjectName matches valid names of projects.
-var ProjectName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,63}$`)
 
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
@@ -87,7 +85,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 		},
 	}
 	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
-	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
+	cmd.Flags().StringVar(&p.host, "host", fnsettings.DefaultHost, "`URL` of the function host")
 	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`scope` of the code that can read stored data: project, code or sealed")
 	cmd.Flags().StringVar(&p.owner, "owner", "",
 		"use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
@@ -98,9 +96,6 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 	cmd.Flags().BoolVar(&inPython, "python", false, "create a Python project")
 	return cmd
 }
-
-// DefaultHost is the URL of the function host that 'claviger dev' and 'claviger sim init' set up.
-const DefaultHost = "http://127.0.0.1:7401"
 
 // plainPath matches paths that need no quoting in a shell.
 var plainPath = regexp.MustCompile(`^[A-Za-z0-9_.][A-Za-z0-9_./-]*$`)
@@ -171,7 +166,7 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 		return err
 	}
 	name := filepath.Base(full)
-	if !ProjectName.MatchString(name) {
+	if !fnsettings.ProjectName.MatchString(name) {
 		return cli.Usagef("the directory name becomes the project's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", name)
 	}
 	public, ownerSetting, keyFile, err := p.chooseOwner(s, full)

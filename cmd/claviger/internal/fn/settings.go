@@ -5,18 +5,19 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
 // fnSettings holds the settings in project.yaml that the owner signs together with the code.
 type fnSettings struct {
-	Data      string   `yaml:"data"`      // which code can read the stored data: "project", "code" or "sealed"
-	Continues []string `yaml:"continues"` // the hashes of code whose data this code takes over, or sharedData
-	Discards  []string `yaml:"discards"`  // the hashes of code whose data is deleted, or sharedData
-	Fetch     []string `yaml:"fetch"`     // origins that functions may call
-	Limits    fnLimits `yaml:"limits"`    // the limits that the project needs above the defaults
-	Logs      string   `yaml:"logs"`      // "owner" lets the owner read the logs of calls whose callers consent
+	Data      string            `yaml:"data"`      // which code can read the stored data: "project", "code" or "sealed"
+	Continues []string          `yaml:"continues"` // the hashes of code whose data this code takes over, or sharedData
+	Discards  []string          `yaml:"discards"`  // the hashes of code whose data is deleted, or sharedData
+	Fetch     []string          `yaml:"fetch"`     // origins that functions may call
+	Limits    fnsettings.Limits `yaml:"limits"`    // the limits that the project needs above the defaults
+	Logs      string            `yaml:"logs"`      // "owner" lets the owner read the logs of calls whose callers consent
 
 	Schedules []fnSchedule `yaml:"schedules"` // calls that the runtime makes by itself
 	Callers   []fnCaller   `yaml:"callers"`   // who may call the project; everybody if omitted
@@ -40,7 +41,7 @@ func (s *fnSettings) toSettings(file string) (out client.Settings, err error) {
 	if err != nil {
 		return out, err
 	}
-	out.Limits, err = s.Limits.parse(file)
+	out.Limits, err = s.Limits.Parse(file)
 	if err != nil {
 		return out, err
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -20,7 +21,7 @@ import (
 func checkModuleProject(t *testing.T, inGo bool) {
 	var output bytes.Buffer
 	s, f := &cli.Streams{Out: &output, Err: &output}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
-	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: DefaultHost, data: client.DataProject}
+	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: fnsettings.DefaultHost, data: client.DataProject}
 	if err := p.asModule(inGo); err != nil {
 		t.Fatal(err)
 	}

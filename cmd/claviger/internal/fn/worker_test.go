@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -25,7 +26,7 @@ func buildProject(t *testing.T, lines, code string) (*fnCode, error) {
 	t.Helper()
 	f := &fnFlags{dir: t.TempDir()}
 	clitest.Write(t, filepath.Join(f.dir, "index.js"), code)
-	clitest.Write(t, filepath.Join(f.dir, projectFile), fmt.Sprintf("project: p\nbundle: index.js\nhost: %s\nruntime: %q\n%s\n", DefaultHost, simworld.RuntimeImage.Constraint(), lines))
+	clitest.Write(t, filepath.Join(f.dir, projectFile), fmt.Sprintf("project: p\nbundle: index.js\nhost: %s\nruntime: %q\n%s\n", fnsettings.DefaultHost, simworld.RuntimeImage.Constraint(), lines))
 	_, built, _, err := f.loadSource(&cli.Streams{Err: io.Discard})
 	return built, err
 }

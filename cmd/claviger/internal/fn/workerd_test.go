@@ -23,6 +23,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -268,7 +269,7 @@ func startOurWorker(t *testing.T, origin string) sendRequest {
 	t.Helper()
 	dir, _ := copyCases(t)
 	clitest.Write(t, filepath.Join(dir, projectFile), fmt.Sprintf("project: p\nentry: index.js\nhost: %s\nruntime: %q\nenv: {ORIGIN: %q, SEED: %d}\n",
-		DefaultHost, simworld.RuntimeImage.Constraint(), origin, *workerdSeed))
+		fnsettings.DefaultHost, simworld.RuntimeImage.Constraint(), origin, *workerdSeed))
 	_, built, _, err := (&fnFlags{dir: dir}).loadSource(&cli.Streams{Err: io.Discard})
 	if err != nil {
 		t.Fatal(err)

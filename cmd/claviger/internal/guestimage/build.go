@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/measure"
+	"github.com/claviger/claviger/cmd/claviger/internal/prediction"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -154,9 +154,9 @@ type buildResult struct {
 }
 
 type measuredPlatform struct {
-	Flags        string              `json:"flags"`
-	Measurements *measure.Prediction `json:"measurements"`
-	Allow        string              `json:"allow"` // a command
+	Flags        string                 `json:"flags"`
+	Measurements *prediction.Prediction `json:"measurements"`
+	Allow        string                 `json:"allow"` // a command
 }
 
 func (r buildResult) printText(w io.Writer) {

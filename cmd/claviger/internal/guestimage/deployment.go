@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/minimums"
-	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -143,7 +143,7 @@ func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 	if err != nil || b.key == "" {
 		return err
 	}
-	overview, err := secret.OverviewOf(ctx, &admin.Reader{Streams: b.s, Cluster: b.cluster, Key: b.key}, d.name)
+	overview, err := secretadmin.OverviewOf(ctx, &admin.Reader{Streams: b.s, Cluster: b.cluster, Key: b.key}, d.name)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/remedy"
@@ -22,7 +22,7 @@ const devMachine = "vm" // as in deploy/image/dev/usr/lib/claviger/simulate
 // checkBuild fails if the policy would refuse the guest. It never changes the policy, so it cannot undo a revocation. It applies the
 // rules itself, because a request to the cluster would appear in the audit trail.
 func (u *upFlags) checkBuild(ctx context.Context, v *connect.View, approver string) error {
-	name := dev.DevPolicy(u.name)
+	name := devpolicy.Name(u.name)
 	_, events, err := admin.Inspect(ctx, v, name)
 	if err != nil {
 		return connect.Unreached(err)

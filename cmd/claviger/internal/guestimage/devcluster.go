@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 )
 
 const devTimeout = 30 * time.Second
@@ -21,7 +21,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 		return err
 	}
 	u.world = cluster.Sim
-	approver, err := dev.InitGuest(ctx, cluster, u.name)
+	approver, err := devpolicy.InitGuest(ctx, cluster, u.name)
 	if err != nil {
 		return err
 	}
@@ -36,7 +36,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 	}
 	reader := &admin.Reader{Streams: u.s, Cluster: *cluster, Key: approver}
 	for _, secret := range secrets {
-		path := dev.DevPolicy(u.name) + "/" + secret.Name
+		path := devpolicy.Name(u.name) + "/" + secret.Name
 		err := cluster.WithCompliantMember(ctx, func(ctx context.Context, v *connect.View) error {
 			return connect.Unreached(u.updateSecret(ctx, v, reader, secret))
 		})

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/guestlogs"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -66,7 +66,7 @@ func (u *upFlags) recordDevGuest(port uint16) error {
 	if err != nil {
 		return err
 	}
-	record, err := json.Marshal(guestlogs.DevGuest{Port: port, Policy: dev.DevPolicy(u.name), World: world, Key: key})
+	record, err := json.Marshal(guestlogs.DevGuest{Port: port, Policy: devpolicy.Name(u.name), World: world, Key: key})
 	if err != nil {
 		return err
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/compose"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/devpolicy"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
-	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -24,7 +24,7 @@ import (
 // therefore stays until then. Only a guest can read a secret, so a file beside the simulator's world records a hash of the value.
 // A secret that has been deleted is stored again.
 func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *admin.Reader, secret compose.SecretValue) error {
-	p, err := v.Client.Policy(ctx, dev.DevPolicy(u.name))
+	p, err := v.Client.Policy(ctx, devpolicy.Name(u.name))
 	if err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *a
 	if err != nil {
 		return err
 	}
-	path := dev.DevPolicy(u.name) + "/" + secret.Name
+	path := devpolicy.Name(u.name) + "/" + secret.Name
 	dir := filepath.Dir(u.world)
 	record := filepath.Join(dir, fmt.Sprintf("guest-secret-%.8x", sha256.Sum256([]byte(path))))
 	stamp := fmt.Sprintf("%s %s %x\n", p.ID, format, sha256.Sum256(value)) // a new cluster gives the policy a new ID
@@ -86,7 +86,7 @@ func (u *upFlags) signSecret(ctx context.Context, v *connect.View, p *api.Policy
 }
 
 func (u *upFlags) clusterHasSecret(ctx context.Context, approver *admin.Reader, name string) (bool, error) {
-	overview, err := secret.OverviewOf(ctx, approver, dev.DevPolicy(u.name))
+	overview, err := secretadmin.OverviewOf(ctx, approver, devpolicy.Name(u.name))
 	if err != nil {
 		return false, err
 	}

@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/measure"
+	"github.com/claviger/claviger/cmd/claviger/internal/prediction"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -19,7 +19,7 @@ const platformAdvice = `Add the lines for your platform, which docs/reference/gu
 // platform is a 'measure' line of image.conf.
 type platform struct {
 	flags string
-	plan  *measure.Plan
+	plan  *prediction.Plan
 }
 
 // readPlatforms checks the 'measure' lines as far as that is possible before the image exists.
@@ -28,7 +28,7 @@ func (f *folder) readPlatforms(anyRTMR0Unsafe bool) ([]platform, error) {
 	for _, words := range f.settings["measure"] {
 		flags := strings.Join(words, " ")
 		where := filepath.Join(f.dir, settingsFile) + ": measure = " + flags
-		plan, err := measure.NewPlan(f.s, words, f.dir, filepath.Join(f.out, diskImage))
+		plan, err := prediction.NewPlan(f.s, words, f.dir, filepath.Join(f.out, diskImage))
 		if err != nil {
 			return nil, cli.Usagef("%s: %w", where, err)
 		}

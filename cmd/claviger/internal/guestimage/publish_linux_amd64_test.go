@@ -17,8 +17,8 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/prediction"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
@@ -202,15 +202,15 @@ func TestPublishRefusesBadInputBeforeItSigns(t *testing.T) {
 }
 
 func TestPublishRefusesAWeakMeasurement(t *testing.T) {
-	for cause, prediction := range map[string]string{
+	for cause, text := range map[string]string{
 		"the cause": fmt.Sprintf(`{"constraint": %q, "weak": ["the cause"]}`, sim.App("a").Constraint()),
 		"ACPI":      fmt.Sprintf(`{"constraint": %q}`, sim.Image{Kind: "snp", Name: "a"}.Constraint()),
 	} {
-		var measured measure.Prediction
-		must(t, json.Unmarshal([]byte(prediction), &measured))
+		var measured prediction.Prediction
+		must(t, json.Unmarshal([]byte(text), &measured))
 		_, err := new(publisher).entryFor(measuredPlatform{Measurements: &measured})
 		if !regexp.MustCompile("WEAK.*" + cause).MatchString(fmt.Sprint(err)) {
-			t.Errorf("the measurement %s gives %v, want a refusal that names %s", prediction, err, cause)
+			t.Errorf("the measurement %s gives %v, want a refusal that names %s", text, err, cause)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/history"
-	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
 	"github.com/claviger/claviger/internal/durable"
@@ -84,7 +84,7 @@ func (p *publisher) readSecretValue(v *secretValue) error {
 		return cli.Usagef("%s belongs to the guest's folder, whose files are for development and can be copied into the image.\n"+
 			"Put new values for production into a file outside %s", v.file, p.dir)
 	}
-	content, warnings, err := secret.ReadFile(p.s, v.file, v.format)
+	content, warnings, err := secretadmin.ReadFile(p.s, v.file, v.format)
 	if err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func receiptFile(policyID, name string) (string, error) {
 
 func (p *publisher) listStoredSecrets(ctx context.Context, policyID string) (map[string]storedSecret, error) {
 	team, _, _ := govern.SplitName(p.policy)
-	list, _, err := secret.List(ctx, p.reader, team, policyID)
+	list, _, err := secretadmin.List(ctx, p.reader, team, policyID)
 	if err != nil {
 		return nil, err
 	}
@@ -320,7 +320,7 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 	if err := p.confirm(ctx, "Store the secret "+p.policy+"/"+name, says); err != nil {
 		return err
 	}
-	version, warnings, err := secret.Put(ctx, p.cluster, p.key, secret.Write{
+	version, warnings, err := secretadmin.Put(ctx, p.cluster, p.key, secretadmin.Write{
 		Policy: p.policy, PolicyID: policyID, Name: name, Format: v.format, Value: v.content, Expected: &old.Version,
 	})
 	if err != nil {

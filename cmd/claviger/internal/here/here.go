@@ -22,7 +22,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/govern"
@@ -336,8 +335,8 @@ func (v *findings) addConstraints(q *attest.Quote, kernelHashes, withRTMR0 bool)
 	v.Policy = policyLines(c)
 	v.vm = q.SGX() == nil && !v.tee.OnAWS()
 	v.milan = admin.OnMilan(c)
-	if c, signed := policycmd.BySigner(q); signed {
-		v.BySigner = &broadConstraint{Constraint: c.String(), Policy: policyLines(c), Trust: policycmd.SignerTrust}
+	if c, signed := admin.BySigner(q); signed {
+		v.BySigner = &broadConstraint{Constraint: c.String(), Policy: policyLines(c), Trust: admin.SignerTrust}
 	}
 }
 
@@ -362,7 +361,7 @@ func (v *findings) addFirmwareOnlyConstraint(q *attest.Quote) {
 	if a, err := govern.AlternativeOf(exact); err == nil {
 		a.SNP.KernelHashes = false
 		a.SNP.FirmwareOnly = true
-		v.FirmwareOnly.Policy, _ = policycmd.AllowText(a) // empty on error
+		v.FirmwareOnly.Policy, _ = admin.AllowText(a) // empty on error
 	}
 }
 
@@ -373,7 +372,7 @@ func policyLines(c policy.Constraint) string {
 	if err != nil {
 		return ""
 	}
-	text, _ := policycmd.AllowText(a) // empty on error
+	text, _ := admin.AllowText(a) // empty on error
 	return text
 }
 

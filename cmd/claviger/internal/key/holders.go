@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -21,7 +21,7 @@ import (
 // keyMovedCommand returns 'claviger key moved'. A holder is a store, disk or program that needs a key version. It has moved
 // once its data is re-encrypted with another version.
 func keyMovedCommand(s *cli.Streams) *cobra.Command {
-	var f policy.StepFlags
+	var f approval.StepFlags
 	var to api.Version
 	var allAsked bool
 	var asked []string // with --all-asked: the holders that were refused an earlier version
@@ -98,7 +98,7 @@ func groupOffers(holders []api.PolicyHolder, names []string) []offer {
 const maxKeysPerOffer = 20
 
 func keyHandOverCommand(s *cli.Streams) *cobra.Command {
-	var f policy.StepFlags
+	var f approval.StepFlags
 	var chosen string
 	var reject bool
 	var handover *govern.Handover

@@ -15,7 +15,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/secret"
@@ -30,8 +29,8 @@ func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("key", "Request keys, and rotate, disable or retire key versions",
 		keyDeriveCommand(s),
 		keyPublicCommand(s),
-		policy.KeyVersionsCommand(s),
-		policy.KeyInventoryCommand(s),
+		keyVersionsCommand(s),
+		keyInventoryCommand(s),
 		keyRotateCommand(s),
 		keyMovedCommand(s),
 		keyDisableCommand(s),
@@ -40,68 +39,6 @@ func Command(s *cli.Streams) *cobra.Command {
 		keyHandOverCommand(s),
 		keyInspectCommand(s),
 	)
-}
-
-// Flags holds the flags that identify a key.
-type Flags struct {
-	Constraint, name, Purpose string
-	version                   api.Version
-}
-
-// Register adds the flags to cmd, with the given help text for --policy. The current Purpose is the default of --purpose.
-func (f *Flags) Register(cmd *cobra.Command, policyHelp string) {
-	flags := cmd.Flags()
-	flags.StringVar(&f.Constraint, "policy", "", policyHelp)
-	cli.Renamed(flags, "constraint", "policy")
-	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
-	flags.StringVar(&f.Purpose, "purpose", f.Purpose, "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
-	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
-	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
-	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{},
-		"expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
-	flags.Lookup("generation-id").DefValue = "" // do not show 64 zeros as the default in the help
-	flags.Uint64Var(&f.version.Counter, "key-version", 0, "`version` of the key; 0 is the current one")
-	cli.Renamed(flags, "counter", "key-version")
-}
-
-// Check validates the flags before anything is sent, and puts the constraint into its canonical form.
-func (f *Flags) Check() error {
-	if f.name == "" {
-		return cli.Usagef("--name is missing: specify the key's name, as in --name db")
-	}
-	if f.Purpose == "" {
-		return cli.Usagef("--purpose is missing: a key pair has the purpose x25519, ed25519, p256 or age")
-	}
-	if _, err := derive.ParsePurpose(f.Purpose); err != nil {
-		return &cli.UsageError{Err: err}
-	}
-	c, err := userinput.ParseConstraint("--policy", f.Constraint)
-	f.Constraint = c.String()
-	return err
-}
-
-// checkPublic is Check for a public key request. It requires --policy, because there is no image to take a default from.
-// With --age, the purpose defaults to age.
-func (f *Flags) checkPublic(asAge bool) error {
-	if asAge && f.Purpose == "" {
-		f.Purpose = derive.Age.String()
-	}
-	if asAge && f.Purpose != derive.Age.String() {
-		return cli.Usagef("--age needs purpose age, not %s", f.Purpose)
-	}
-	if f.Constraint == "" {
-		return cli.Usagef("--policy is missing: specify which code may obtain the private key")
-	}
-	return f.Check()
-}
-
-// Request returns the request for the key that the flags identify.
-func (f *Flags) Request() api.KeyRequest {
-	return api.KeyRequest{Constraint: f.Constraint, Name: f.name, Purpose: f.Purpose, Version: f.version}
-}
-
-func (f *Flags) publicRequest() api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: f.Constraint, Name: f.name, Purpose: f.Purpose, Version: f.version}
 }
 
 // derivedKey is the JSON output of 'claviger key derive'. It may include the key itself because the enclave is simulated, so
@@ -121,7 +58,7 @@ type derivedKey struct {
 func keyDeriveCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var image connect.ImageFlags
-	key := Flags{Purpose: "aes-256"}
+	key := connect.KeyFlags{Purpose: "aes-256"}
 	var receipt string
 	cmd := &cobra.Command{
 		Use: "derive", Short: "Request a key as a simulated enclave",
@@ -255,7 +192,7 @@ func keyText(k secret.Key, purpose string) (string, error) {
 
 func keyPublicCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
-	var key Flags
+	var key connect.KeyFlags
 	var asAge, asPEM bool
 	var app string
 	cmd := &cobra.Command{
@@ -274,7 +211,7 @@ For transit/NAME you get the newest version, because the agent signs with that. 
 			if err := cluster.ResolvePolicyName(cmd.Context(), &key.Constraint); err != nil {
 				return err
 			}
-			if err := key.checkPublic(asAge); err != nil {
+			if err := key.CheckPublic(asAge); err != nil {
 				return err
 			}
 			if asPEM && !slices.Contains([]string{"p256", "ed25519", "x25519"}, key.Purpose) {
@@ -285,7 +222,7 @@ For transit/NAME you get the newest version, because the agent signs with that. 
 				return err
 			}
 
-			req := key.publicRequest()
+			req := key.PublicRequest()
 			if app != "" {
 				req.Name = app + "/key/" + req.Name
 				req.Version.Generation = cmp.Or(req.Version.Generation, api.FirstGeneration)

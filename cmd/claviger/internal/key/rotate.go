@@ -4,14 +4,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // stepCommand completes cmd as a command that signs a statement about the keys of the policy named in its first argument.
-func stepCommand(s *cli.Streams, f *policy.StepFlags, cmd *cobra.Command, change func(args []string) admin.Change) *cobra.Command {
-	cmd.Long += policy.HowToApprove
+func stepCommand(s *cli.Streams, f *approval.StepFlags, cmd *cobra.Command, change func(args []string) admin.Change) *cobra.Command {
+	cmd.Long += approval.HowToApprove
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return f.Run(cmd.Context(), change(args)) }
 	f.Register(s, cmd.Flags())
 	return cmd
@@ -19,7 +19,7 @@ func stepCommand(s *cli.Streams, f *policy.StepFlags, cmd *cobra.Command, change
 
 func keyRotateCommand(s *cli.Streams) *cobra.Command {
 	var version api.Version
-	var f policy.StepFlags
+	var f approval.StepFlags
 	var holders []api.PolicyHolder
 	var changeKeys bool
 	cmd := stepCommand(s, &f, &cobra.Command{
@@ -56,7 +56,7 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 }
 
 func keyDisableCommand(s *cli.Streams) *cobra.Command {
-	var f policy.StepFlags
+	var f approval.StepFlags
 	var counter uint64
 	var holders []api.PolicyHolder
 	cmd := stepCommand(s, &f, &cobra.Command{
@@ -82,7 +82,7 @@ list is complete only after every workload has restarted.`,
 }
 
 func keyEnableCommand(s *cli.Streams) *cobra.Command {
-	return stepCommand(s, new(policy.StepFlags), &cobra.Command{
+	return stepCommand(s, new(approval.StepFlags), &cobra.Command{
 		Use: "enable POLICY", Short: "Re-enable a policy's disabled key versions",
 		Long:    "Makes all disabled versions available again. Blocked workloads resume automatically. Retired versions cannot be restored.",
 		Example: "  claviger key enable acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
@@ -96,7 +96,7 @@ func keyRetireCommand(s *cli.Streams) *cobra.Command {
 	var counter uint64
 	var gone []string
 	var loseData bool
-	cmd := stepCommand(s, new(policy.StepFlags), &cobra.Command{
+	cmd := stepCommand(s, new(approval.StepFlags), &cobra.Command{
 		Use: "retire POLICY", Short: "Permanently retire old key versions",
 		Long: `The given key version and all earlier ones are never released again, so data and backups that use them become
 unreadable. This cannot be undone: run 'claviger key disable' first, and wait. Most sites never need to retire keys.

@@ -102,7 +102,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		return err
 	}
 	if logLocation != "" {
-		w, err := NewWatcher(s, file, logLocation, witnesses)
+		w, err := connect.NewWatcher(s, file, logLocation, witnesses)
 		if err != nil {
 			return err
 		}

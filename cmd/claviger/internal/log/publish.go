@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/transparency-dev/formats/witness"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -17,12 +16,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/tiles"
-)
-
-const (
-	maxWitnessFile = 64 << 10
-	// webTimeout is the timeout of one HTTP request to a witness or to a published log.
-	webTimeout = 20 * time.Second
 )
 
 func logPublishCommand(s *cli.Streams) *cobra.Command {
@@ -60,8 +53,8 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 	if err != nil {
 		return err
 	}
-	p := &tiles.Publisher{ClusterID: t.File.ClusterID, IdentityKey: t.File.IdentityKey, Dir: dir, Web: &http.Client{Timeout: webTimeout}}
-	p.Witnesses, err = readWitnessPolicy(s, f.witnesses)
+	p := &tiles.Publisher{ClusterID: t.File.ClusterID, IdentityKey: t.File.IdentityKey, Dir: dir, Web: &http.Client{Timeout: connect.WebTimeout}}
+	p.Witnesses, err = connect.ReadWitnessPolicy(s, f.witnesses)
 	if err != nil {
 		return err
 	}
@@ -164,20 +157,4 @@ func (p publishResult) printText(w io.Writer) {
 	for _, why := range p.Silent {
 		fmt.Fprintf(w, "  no signature of %s\n", why)
 	}
-}
-
-// readWitnessPolicy reads a C2SP witness policy from the named file. It returns nil if name is empty.
-func readWitnessPolicy(s *cli.Streams, name string) (*witness.Group, error) {
-	if name == "" {
-		return nil, nil
-	}
-	raw, err := s.ReadText(name, maxWitnessFile)
-	if err != nil {
-		return nil, err
-	}
-	group, err := witness.ParsePolicy(raw)
-	if err != nil {
-		return nil, cli.Usagef("%s: %w. Write lines such as 'witness NAME KEY ADDRESS', and 'quorum NAME' at the end", name, err)
-	}
-	return &group, nil
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"os"
 	"time"
 
@@ -15,9 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/tiles"
 )
 
 // errRecovered is returned once, by the check that first finds a new epoch. It is an error so that a recovery cannot go
@@ -51,23 +48,12 @@ type watchFlags struct {
 	every           time.Duration
 }
 
-// NewWatcher returns a watcher for the log that is published in a directory or at a URL. If a file with a witness policy is
-// named, the watcher accepts only log heads that those witnesses have cosigned.
-func NewWatcher(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
-	place, err := tiles.At(log, &http.Client{Timeout: webTimeout})
-	if err != nil {
-		return nil, &cli.UsageError{Err: err}
-	}
-	group, err := readWitnessPolicy(s, witnesses)
-	return &tiles.Watcher{ClusterID: file.ClusterID, IdentityKey: file.IdentityKey, Place: place, Witnesses: group}, err
-}
-
 func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error {
 	file, err := f.cluster.PinnedOffline()
 	if err != nil {
 		return err
 	}
-	w, err := NewWatcher(s, file, log, f.witnesses)
+	w, err := connect.NewWatcher(s, file, log, f.witnesses)
 	if err != nil {
 		return err
 	}

@@ -124,3 +124,13 @@ func describeMinimums(file *clusterfile.File) string {
 	}
 	return text
 }
+
+// PinOf returns the pin with which claviger.Open trusts this policy, from the cluster's current epoch and node policy on.
+func PinOf(ctx context.Context, s *cli.Streams, v *connect.View, p *api.Policy) (*clusterfile.File, error) {
+	pin, err := CurrentFile(ctx, s, v)
+	if err != nil {
+		return nil, err
+	}
+	pin.Policy = "POLICY:" + p.ID.String()
+	return pin, nil
+}

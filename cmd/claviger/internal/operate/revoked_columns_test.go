@@ -6,7 +6,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -161,7 +161,7 @@ func playPolicyApply(s *revokedSite) {
 	for _, row := range s.rows {
 		d := s.policyState().Document
 		d.Keys = []govern.KeyRule{{Name: "*"}, {Name: s.newName()}}
-		text, err := policy.DocumentText(d)
+		text, err := admin.DocumentText(d)
 		must(s.t, err)
 		s.writeFile("policies/shop.yaml", string(text))
 		s.revokeRows(row)

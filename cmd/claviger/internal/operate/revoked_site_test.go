@@ -178,7 +178,7 @@ func (s *revokedSite) proposalWithout(name string) string {
 	d := s.policyDocument()
 	d.Approvers.Keys = slices.DeleteFunc(d.Approvers.Keys, isLeaving)
 	d.Writers = slices.DeleteFunc(d.Writers, isLeaving)
-	text, err := policy.DocumentText(d)
+	text, err := admin.DocumentText(d)
 	must(s.t, err)
 	s.writeFile("next.yaml", string(text))
 	return "policy propose @next.yaml"

@@ -7,12 +7,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyAllowCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var statuses []string
 	var name string
 	cmd := &cobra.Command{
@@ -28,7 +29,7 @@ It also gets a value that BUILD lacks and those entries share, such as RTMR0 or 
 
 --name names the build in plans, audit trails and refusals, and for 'claviger policy revoke'. All entries for the same image get
 that name, so it also names or renames a build that is allowed already. Commands before 0.14.0 cannot read a policy with a name.
-` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
+` + rtmr0Help + "\n" + processorsHelp + approval.HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --name orders-1.4.2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),

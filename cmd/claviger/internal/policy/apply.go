@@ -12,6 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
@@ -23,7 +25,7 @@ const exitPending = 4
 const stateFailed admin.State = "failed"
 
 type applyFlags struct {
-	StepFlags
+	approval.StepFlags
 	options admin.ApplyOptions
 }
 
@@ -48,8 +50,8 @@ flag or a file is invalid, in which case nothing is signed.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return f.applyFolder(cmd.Context(), s, args[0]) },
 	}
 	flags := cmd.Flags()
-	f.registerSigning(s, flags)
-	flags.StringVar(&f.expires, "expires", "", ExpiresHelp)
+	f.RegisterSigning(s, flags)
+	flags.StringVar(&f.Expires, "expires", "", admin.ExpiresHelp)
 	flags.BoolVar(&f.options.Create, "create", false, "also create the policies that the cluster does not have")
 	flags.StringArrayVar(&f.options.Only, "proposal", nil, "sign only the statement with this `hash`, from a plan with the same --expires; may be repeated")
 	return cmd
@@ -61,7 +63,7 @@ func (f *applyFlags) checkFlags() error {
 			return fmt.Errorf("--proposal %.80q: pass a statement's whole hash, as the plan prints it", hash)
 		}
 	}
-	for _, key := range f.keys { // a pipe could sign only once, and has no journal
+	for _, key := range f.Keys { // a pipe could sign only once, and has no journal
 		if err := checkRegular(key); err != nil {
 			return fmt.Errorf("--key: %w", err)
 		}
@@ -70,7 +72,7 @@ func (f *applyFlags) checkFlags() error {
 }
 
 func (f *applyFlags) applyFolder(ctx context.Context, s *cli.Streams, dir string) error {
-	lastDay, err := admin.LastDay(f.cluster.Now(), f.expires)
+	lastDay, err := admin.LastDay(f.Cluster.Now(), f.Expires)
 	if err := errors.Join(err, f.checkFlags()); err != nil {
 		return usageError(admin.CodeInvalid, err)
 	}
@@ -78,9 +80,9 @@ func (f *applyFlags) applyFolder(ctx context.Context, s *cli.Streams, dir string
 	if err != nil {
 		return err
 	}
-	f.options.Sign = f.Signs() && !f.dryRun
-	f.options.DryRun = f.dryRun
-	outcomes, err := f.newSession().Apply(ctx, folder.documents, f.options)
+	f.options.Sign = f.Signs() && !f.DryRun
+	f.options.DryRun = f.DryRun
+	outcomes, err := f.NewSession().Apply(ctx, folder.documents, f.options)
 	if err != nil {
 		return err
 	}
@@ -147,7 +149,7 @@ func (f *applyFlags) writeReport(w io.Writer, r *applyReport) {
 	}
 	if r.counts[admin.Planned] > 0 && !f.options.Sign {
 		how := "with --key"
-		if f.dryRun {
+		if f.DryRun {
 			how += " and without --dry-run"
 		}
 		fmt.Fprintf(w, "Nothing was signed. To sign, repeat the command %s.\n", how)
@@ -175,10 +177,10 @@ func (f *applyFlags) writeFile(w io.Writer, file fileReport) {
 	table.Add("file", "%s", file.File)
 	if file.State == stateFailed {
 		table.Add("policy", "%s", file.Name)
-		writeIndented(table, "FAILED", strings.Split(file.Error, "\n"))
+		approval.WriteIndented(table, "FAILED", strings.Split(file.Error, "\n"))
 		return
 	}
-	writePlan(w, file.Plan)
+	approval.WritePlan(w, file.Plan)
 	table.List("warning", file.Warnings.TextsBeyond(file.Says))
 	if file.State == admin.Waiting {
 		table.Add("state", "waiting for %s", cli.Count(file.Missing, "more approval"))
@@ -186,6 +188,6 @@ func (f *applyFlags) writeFile(w io.Writer, file fileReport) {
 		table.Add("state", "%s", file.State)
 	}
 	if file.Unconfirmed {
-		fmt.Fprintln(w, confirmationAdvice(file.Plan, ApproverOfDev(&f.cluster, file.Name), f.cluster.SameCluster()))
+		fmt.Fprintln(w, approval.ConfirmationAdvice(file.Plan, connect.ApproverOfDev(&f.Cluster, file.Name), f.Cluster.SameCluster()))
 	}
 }

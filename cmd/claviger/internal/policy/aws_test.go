@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -19,7 +19,7 @@ func TestPolicyOfAWSDocuments(t *testing.T) {
 	world, dir := sim.NewWorld([32]byte{'a'}, nil), t.TempDir()
 	root, key, file := filepath.Join(dir, "root.pem"), filepath.Join(dir, "key.pub"), filepath.Join(dir, "policy.yaml")
 	clitest.Write(t, key, "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAINdamAGCsQq31Uv+08lkBzoO4XLz2qYjJa8CGmj3B1Ea\n")
-	if err := collateral.WriteRoot(root, world.Root()); err != nil {
+	if err := verification.WriteRoot(root, world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	machine, err := world.Machine("m")

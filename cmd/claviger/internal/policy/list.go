@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -30,7 +31,7 @@ awaits that key. Both also save the policies' histories in your journal, so a da
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return cli.Usagef("TEAM is missing: it is the part of a policy's name before the slash, such as acme, or %s under 'claviger dev'. "+
-					"The cluster publishes no list of teams, so ask its operators if you do not know yours", DevTeam)
+					"The cluster publishes no list of teams, so ask its operators if you do not know yours", connect.DevTeam)
 			}
 			if !api.ValidSlot(args[0]) {
 				return cli.Usagef("%q is not the name of a team, as in acme", args[0])
@@ -48,7 +49,7 @@ awaits that key. Both also save the policies' histories in your journal, so a da
 			return s.Print(map[string]any{"team": args[0], "policies": list}, func(w io.Writer) { writePolicies(w, list) })
 		},
 	}
-	registerReader(&r, s, cmd)
+	admin.RegisterReader(&r, s, cmd)
 	cmd.Flags().Lookup("key").Usage = "`file` of your SSH key, as a member of the team or an approver"
 	cmd.Flags().BoolVar(&waiting, "waiting", false, "list what awaits your signature; exit with code 4 if there is any")
 	cmd.Flags().StringVar(&signer, "signer", "", "list the roles of the public SSH key in this `file`")
@@ -72,10 +73,4 @@ func writePolicies(w io.Writer, list []admin.ListedPolicy) {
 	if len(list) == 0 {
 		fmt.Fprintln(w, "The team has no policy that your key may read.")
 	}
-}
-
-func registerReader(r *admin.Reader, s *cli.Streams, cmd *cobra.Command) {
-	r.Streams = s
-	r.Cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key; you must be an approver of the policy")
 }

@@ -1,13 +1,11 @@
 package policy
 
 import (
-	"bytes"
 	"encoding/hex"
 	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
@@ -38,7 +36,7 @@ compare the measurements with a build that you trust. --allow takes measurements
 
 --firmware-signer identifies a VM on Azure's AMD machines by its PCRs and by its paravisor's signer and minimum version.
 Paravisor updates then need no approval.
-` + SignerTrust + `
+` + admin.SignerTrust + `
 
 A policy can start without any builds. An app that embeds the policy id can be measured only after the policy has been
 created.`,
@@ -53,7 +51,7 @@ created.`,
 			if s.JSON {
 				return s.Print(d, nil)
 			}
-			text, err := DocumentText(d)
+			text, err := admin.DocumentText(d)
 			if err != nil {
 				return err
 			}
@@ -179,40 +177,19 @@ func (f *policyNewFlags) alternativeFromQuote(s *cli.Streams, name string) (a go
 	if err != nil {
 		return a, fmt.Errorf("%s: %w", name, err)
 	}
-	bySigner, signed := BySigner(q)
+	bySigner, signed := admin.BySigner(q)
 	switch {
 	case f.firmwareSigner && !signed:
 		return a, cli.Usagef("--firmware-signer: %s shows no signed firmware; only VMs on Azure's AMD machines have one. Specify this build with --allow", name)
 	case f.firmwareSigner:
 		c = bySigner
-		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)
+		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, admin.SignerTrust)
 	case signed: // --firmware-signer was not given, but would be possible
 		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n",
-			name, SignerTrust)
+			name, admin.SignerTrust)
 	}
 	if admin.OnMilan(c) {
 		return a, cli.Usagef("%s is from AMD's Milan. %s If you accept that, write: --allow '%s'", name, admin.MilanTrust, c)
 	}
 	return govern.AlternativeOf(c)
-}
-
-// DocumentText returns a policy document in YAML, the form that its owners edit.
-func DocumentText(d *govern.Document) ([]byte, error) { return encodeYAML(d) }
-
-// AllowText returns the YAML fragment of a policy that allows one build.
-func AllowText(a govern.Alternative) (string, error) {
-	text, err := encodeYAML(struct {
-		Allow []govern.Alternative `yaml:"allow"`
-	}{[]govern.Alternative{a}})
-	return string(text), err
-}
-
-func encodeYAML(d any) ([]byte, error) {
-	var b bytes.Buffer
-	e := yaml.NewEncoder(&b)
-	e.SetIndent(2)
-	if err := e.Encode(d); err != nil {
-		return nil, err
-	}
-	return b.Bytes(), e.Close()
 }

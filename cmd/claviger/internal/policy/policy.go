@@ -1,5 +1,5 @@
-// Package policy implements 'claviger policy', with which teams create, review, approve and inspect policies. It also provides
-// the flags and the output of other commands that sign statements about a policy. The logic is in package admin.
+// Package policy implements 'claviger policy', with which teams create, review, approve and inspect policies.
+// The logic is in package admin, and the flags and output of the commands that sign are in package approval.
 package policy
 
 import (

@@ -7,16 +7,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/claviger/internal/registers"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyRegistersCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var name, acceptAll string
 	var confirm bool
 	var accept registers.StateFlag
@@ -28,7 +26,7 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 'claviger repair', store any lost secrets again, and start every app and function host. If the policy is still
 closed, the command only reopens it.
 
-Confirming needs as many approvers as a policy change.` + HowToApprove,
+Confirming needs as many approvers as a policy change.` + approval.HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json
   claviger policy registers acme/orders --confirm --key ~/.ssh/id_ed25519 --cluster cluster.json
   claviger policy registers acme/orders --accept-all data/backup.json --key ~/.ssh/id_ed25519 --cluster cluster.json
@@ -42,19 +40,19 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				if name != "" || confirm || accept.Given() {
 					return cli.Usagef("--accept-all cannot be combined with --name, --accept or --confirm: the backup lists its registers")
 				}
-				m, err := f.readBackup(cmd, acceptAll)
+				m, err := f.ReadBackup(cmd, acceptAll)
 				if err != nil {
 					return err
 				}
 				return f.Run(cmd.Context(), admin.AcceptBackup(args[0], acceptAll, m))
 			}
 			if !confirm && !accept.Given() {
-				if len(f.keys) > 0 || f.out != "" {
+				if len(f.Keys) > 0 || f.Out != "" {
 					return cli.Usagef("there is nothing to sign without --confirm or --accept")
 				}
-				return showPolicyRegisters(cmd, s, &f.cluster, args[0], name)
+				return showPolicyRegisters(cmd, s, &f.Cluster, args[0], name)
 			}
-			confirmation := admin.Confirmation{Register: name, Accept: accept.ID, EvenIfConfirmed: f.out != ""}
+			confirmation := admin.Confirmation{Register: name, Accept: accept.ID, EvenIfConfirmed: f.Out != ""}
 			return f.Run(cmd.Context(), admin.Confirm(args[0], confirmation))
 		},
 	}
@@ -65,36 +63,6 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 	flags.StringVar(&acceptAll, "accept-all", "", registers.AcceptAllHelp)
 	f.Register(s, flags)
 	return cmd
-}
-
-// readBackup reads the manifest of a backup, and extends the default timeout for the number of its stores.
-func (f *StepFlags) readBackup(cmd *cobra.Command, file string) (*backup.Manifest, error) {
-	m, err := backup.ReadManifest(file)
-	if err != nil {
-		return nil, err
-	}
-	registers.AllowForStores(cmd, &f.cluster, m)
-	return m, nil
-}
-
-// newSubmission returns the session that submits a statement which was signed elsewhere, and the statement's description.
-// backupFile is the value of --accept-all.
-func (f *StepFlags) newSubmission(cmd *cobra.Command, st *govern.Statement, backupFile string) (*admin.Session, []string, error) {
-	switch {
-	case !st.AcceptsMany() && backupFile == "":
-		return f.newSession(), gate.ExplainStep(st, nil), nil
-	case !st.AcceptsMany():
-		return nil, nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
-	case backupFile == "":
-		return nil, nil, cli.Usagef("the statement accepts a backup: specify the same one with --accept-all")
-	}
-	m, err := f.readBackup(cmd, backupFile)
-	if err != nil {
-		return nil, nil, err
-	}
-	session := f.newSession()
-	says, err := session.LoadBackup(cmd.Context(), st, backupFile, m)
-	return session, says, err
 }
 
 func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, which, name string) error {

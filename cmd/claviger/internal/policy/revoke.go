@@ -7,11 +7,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
 func policyRevokeCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var include []string
 	cmd := &cobra.Command{
 		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
@@ -21,7 +22,7 @@ A VM image has one entry for each firmware. Its name removes them all; without a
 While the previous revocation still waits for approval, pass its hash to --include, because the new proposal replaces it.
 With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
 A revoked build still knows the keys and secrets that it has obtained. Once the revocation has been applied, and not before,
-run 'claviger key rotate' and replace the secrets.` + HowToApprove,
+run 'claviger key rotate' and replace the secrets.` + approval.HowToApprove,
 		Example: `  claviger policy revoke acme/orders orders-1.4.1 --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger policy revoke acme/orders 85a54f852912fad8 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),

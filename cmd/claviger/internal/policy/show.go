@@ -64,7 +64,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					if life.Unconfirmed {
 						s.Notice("warning: " + admin.UnconfirmedCaution(p.Name))
 					}
-					text, err := DocumentText(govern.InForce(events))
+					text, err := admin.DocumentText(govern.InForce(events))
 					if err != nil {
 						return err
 					}

@@ -8,20 +8,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/approval"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyProposeCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var fresh bool
 	var id string
 	cmd := &cobra.Command{
 		Use: "propose FILE", Short: "Create a policy or propose a change to it",
 		Long: `Compares a policy file with the cluster's policy of the same name, and describes the changes. Creating a policy requires
 the signature of one team member (see 'claviger cluster team'). Changing it requires the current policy's threshold of
-approvers.` + HowToApprove,
+approvers.` + approval.HowToApprove,
 		Example: `  claviger policy propose orders.yaml --cluster cluster.json
   claviger policy propose orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
@@ -47,38 +48,38 @@ approvers.` + HowToApprove,
 }
 
 func policyApproveCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var proposal string
 	cmd := &cobra.Command{
 		Use: "approve POLICY", Short: "Review and sign a pending statement",
 		Long: `Describes a statement that awaits approval. To sign it, pass --key and --proposal with the hash that you reviewed, which
-prevents the statement from being swapped.` + HowToApprove,
+prevents the statement from being swapped.` + approval.HowToApprove,
 		Example: `  claviger policy approve acme/orders --cluster cluster.json
   claviger policy approve acme/orders --cluster cluster.json --proposal 4fe6… --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if f.Signs() && !f.dryRun && proposal == "" {
+			if f.Signs() && !f.DryRun && proposal == "" {
 				return cli.Usagef("--key requires --proposal: run the command without --key, review the statement, and pass the hash that it prints")
 			}
-			f.review = proposal == ""
+			f.Review = proposal == ""
 			return f.Run(cmd.Context(), admin.Approval(args[0], proposal))
 		},
 	}
-	f.registerSigning(s, cmd.Flags())
-	cmd.Flags().StringVar(&f.out, "out", "", outHelp)
+	f.RegisterSigning(s, cmd.Flags())
+	cmd.Flags().StringVar(&f.Out, "out", "", approval.OutHelp)
 	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement, as shown without --key")
 	return cmd
 }
 
 func policyRejectCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var proposal string
 	cmd := &cobra.Command{
 		Use: "reject POLICY", Short: "Reject or withdraw a pending statement",
 		Long: `The proposer can withdraw a statement alone. Otherwise it is discarded when too few approvers remain to reach the
 threshold. An approver who has rejected a statement can no longer sign it.
 
-If a removal that you have signed has ended without being applied, rejecting it tells your journal that you no longer want it.` + HowToApprove,
+If a removal that you have signed has ended without being applied, rejecting it tells your journal that you no longer want it.` + approval.HowToApprove,
 		Example: "  claviger policy reject acme/orders --cluster cluster.json --proposal 4fe6… --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -91,7 +92,7 @@ If a removal that you have signed has ended without being applied, rejecting it 
 }
 
 func policySubmitCommand(s *cli.Streams) *cobra.Command {
-	var f StepFlags
+	var f approval.StepFlags
 	var journals []string
 	var acceptAll string
 	cmd := &cobra.Command{
@@ -121,30 +122,13 @@ can submit them, because the signatures authorise the change.`,
 				signatures = append(signatures, signature)
 			}
 
-			return f.submitSigned(cmd, st, signatures, acceptAll, journals)
+			return f.SubmitSigned(cmd, st, signatures, acceptAll, journals)
 		},
 	}
-	f.cluster.Register(s, cmd.Flags())
+	f.Cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringArrayVar(&journals, "journal", nil, "`file` of a journal that records the statement for 'claviger repair'; may be repeated")
 	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its manifest backup.json, for a statement that accepts it")
 	return cmd
-}
-
-func (f *StepFlags) submitSigned(cmd *cobra.Command, st *govern.Statement, signatures [][]byte, backupFile string, journals []string) error {
-	session, says, err := f.newSubmission(cmd, st, backupFile)
-	if err != nil {
-		return err
-	}
-	p, err := admin.PlanOf(st, says)
-	if err != nil {
-		return err
-	}
-	session.Journals = journals
-	p, err = session.Submit(cmd.Context(), p, signatures)
-	if err != nil {
-		return err
-	}
-	return f.printPlan(p)
 }
 
 // readSignature reads a signature from signatureFile, and verifies it against the canonical text of a statement. If that

@@ -1,12 +1,9 @@
 package policy
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -14,10 +11,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyDryRunCommand(s *cli.Streams) *cobra.Command {
@@ -53,7 +48,7 @@ remember only the evidence since they started, so earlier builds are judged by t
 			return nil
 		},
 	}
-	registerReader(&r, s, cmd)
+	admin.RegisterReader(&r, s, cmd)
 	cmd.Flags().BoolVar(&failOnLoss, "fail-on-loss", false, "exit with code 1 if a workload would lose access, or the list is incomplete")
 	return cmd
 }
@@ -95,91 +90,4 @@ func writeTrial(w io.Writer, t *admin.Trial) {
 	if t.More > 0 {
 		fmt.Fprintf(w, "\n%d more kinds of evidence are not shown; affected workloads are listed first.\n", t.More)
 	}
-}
-
-// KeyVersionsCommand returns 'claviger key versions'.
-func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
-	var cluster connect.Flags
-	cmd := &cobra.Command{
-		Use: "versions POLICY", Short: "List the versions of a policy's keys",
-		Example: "  claviger key versions acme/orders --cluster cluster.json",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-				p, events, err := admin.Inspect(ctx, v, args[0])
-				if err != nil {
-					return connect.Unreached(err)
-				}
-				return printVersions(s, admin.VersionsOf(&p, events, &api.Usage{}), &api.Usage{})
-			})
-		},
-	}
-	cluster.Register(s, cmd.Flags())
-	return cmd
-}
-
-// KeyInventoryCommand returns 'claviger key inventory'.
-func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
-	var r admin.Reader
-	cmd := &cobra.Command{
-		Use: "inventory POLICY", Short: "Show which workloads need each key version",
-		Long: `For each key version, lists the stores, disks, programs and backups that need it, and the workloads that were refused it
-while it was disabled. It also lists the builds that obtained keys, secrets or certificates, with the date of their last
-request. 'claviger key retire --help' explains how to update each kind of holder.`,
-		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			p, u, err := r.LookUpUsage(cmd.Context(), args[0], nil)
-			if err != nil {
-				return err
-			}
-			events, err := govern.Trace(p)
-			if err != nil {
-				return err
-			}
-			return printVersions(s, admin.VersionsOf(p, events, u.Usage), u.Usage)
-		},
-	}
-	registerReader(&r, s, cmd)
-	return cmd
-}
-
-func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) error {
-	moreHolders := usage.MoreHolders
-	// A use without a counter is one of secrets or certificates.
-	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
-	slices.SortStableFunc(readers, func(a, b api.PolicyUse) int { return cmp.Compare(b.Day, a.Day) })
-	out := struct {
-		Versions    []admin.KeyVersion `json:"versions"`
-		MoreHolders uint64             `json:"more_holders,omitempty"`
-		Readers     []api.PolicyUse    `json:"secrets_or_certificates,omitempty"`
-	}{list, moreHolders, readers}
-	return s.Print(out, func(w io.Writer) {
-		table := cli.Rows{W: w}
-		for _, v := range list {
-			details := ""
-			if v.Since != nil {
-				details = ", made " + v.Since.Format(time.RFC3339)
-			}
-			if v.Root > 0 {
-				details += fmt.Sprintf(", from the root of generation %d", v.Root)
-			}
-			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+details)
-			for i := range v.Holders {
-				table.Add("", "%s", admin.HolderText(&v.Holders[i]))
-			}
-			for _, u := range v.Used {
-				table.Add("", "%s", strings.Join([]string{clusterstatus.BuildText(u.Build), "last on " + u.Day}, ", "))
-			}
-		}
-		if len(readers) > 0 {
-			table.Add("no version", "secrets or certificates, which do not block a retirement")
-		}
-		for _, u := range readers {
-			table.Add("", "%s, last on %s", clusterstatus.BuildText(u.Build), u.Day)
-		}
-		if moreHolders > 0 {
-			fmt.Fprintf(w, "\n%d more holders are not shown; those of the oldest versions come first.\n", moreHolders)
-		}
-	})
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/vectortest"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
@@ -29,7 +29,7 @@ func TestAWSNeedsNoCollateral(t *testing.T) {
 	t.Parallel()
 	world, dir := sim.NewWorld([32]byte{'a'}, nil), t.TempDir()
 	root := filepath.Join(dir, "root.pem")
-	if err := collateral.WriteRoot(root, world.Root()); err != nil {
+	if err := verification.WriteRoot(root, world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	machine, err := world.Machine("m")

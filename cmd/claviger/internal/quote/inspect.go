@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -25,9 +26,9 @@ type inspection struct {
 	SGX        *sgxFields `json:"sgx,omitempty"`
 	TDX        *tdxFields `json:"tdx,omitempty"`
 
-	SNP   map[string]any `json:"snp,omitempty"` // with the same field names as in 'claviger evidence verify'
-	Azure *azureFields   `json:"azure,omitempty"`
-	Nitro *nitroFields   `json:"nitro,omitempty"` // for both NitroTPM and Nitro Enclaves
+	SNP   map[string]any            `json:"snp,omitempty"` // with the same field names as in 'claviger evidence verify'
+	Azure *azureFields              `json:"azure,omitempty"`
+	Nitro *verification.NitroFields `json:"nitro,omitempty"` // for both NitroTPM and Nitro Enclaves
 
 	Platform  *pckPlatform `json:"platform,omitempty"`
 	MachineID string       `json:"machine_id,omitempty"`     // for the lists in cluster.yaml
@@ -138,7 +139,7 @@ func inspectQuote(q *attest.Quote, size int) *inspection {
 		in.pcrs = pcrs
 	}
 	if d := q.Nitro(); d != nil {
-		in.Nitro = fieldsOfDocument(d)
+		in.Nitro = verification.FieldsOfDocument(d)
 		return in
 	}
 
@@ -162,7 +163,7 @@ func (in *inspection) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("quote", "%s version %d, %d bytes", in.TEE, in.Version, in.Size)
 	if in.Nitro != nil {
-		in.Nitro.writeRows(table, in.TEE, in.Debug)
+		in.Nitro.WriteRows(table, in.TEE, in.Debug)
 		return
 	}
 	if x := in.SGX; x != nil {
@@ -183,11 +184,11 @@ func (in *inspection) writeText(w io.Writer) {
 		table.Add("TEE TCB SVN", "%v", x.TEETCBSVN)
 	}
 	if in.report != nil {
-		writeSNP(table, in.report)
+		verification.WriteSNP(table, in.report)
 	}
 	if x := in.Azure; x != nil {
 		table.Add("paravisor", "%s", x.Paravisor)
-		writePCRs(table, in.pcrs)
+		verification.WritePCRs(table, in.pcrs)
 	}
 	table.Add("debug", "%v", in.Debug)
 	table.Add("report data", "%v", in.ReportData)
@@ -201,25 +202,5 @@ func (in *inspection) writeText(w io.Writer) {
 	}
 	if in.MachineID != "" {
 		table.Add("machine id", "%s", in.MachineID)
-	}
-}
-
-func writeSNP(table cli.Rows, r *snp.Report) {
-	table.Add("MEASUREMENT", "%x", r.Measurement)
-	if r.HostData != [32]byte{} {
-		table.Add("HOST_DATA", "%x", r.HostData)
-	}
-	if r.IDKeyDigest != [48]byte{} {
-		table.Add("ID_KEY_DIGEST", "%x", r.IDKeyDigest)
-	}
-	table.Add("VMPL, guest SVN", "%d, %d", r.VMPL, r.GuestSVN)
-}
-
-// writePCRs prints the PCRs that identify what an Azure VM has booted.
-func writePCRs(table cli.Rows, pcrs map[int][]byte) {
-	for _, n := range attest.AzureBootPCRs() {
-		if value := pcrs[n]; value != nil {
-			table.Add(fmt.Sprintf("PCR%d", n), "%x", value)
-		}
 	}
 }

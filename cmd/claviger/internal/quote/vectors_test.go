@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/vectortest"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 )
 
 // referenceLine is the input of quote verify --batch for evidence in files.
@@ -24,7 +25,7 @@ func referenceLine(id string, files map[string]string, at time.Time) map[string]
 }
 
 // runBatch passes the lines to 'quote verify --batch', which must succeed, and returns its verdicts.
-func runBatch(t *testing.T, base string, lines []map[string]string) []Verdict {
+func runBatch(t *testing.T, base string, lines []map[string]string) []verification.Verdict {
 	t.Helper()
 	var in, out, errs bytes.Buffer
 	enc := json.NewEncoder(&in)
@@ -36,10 +37,10 @@ func runBatch(t *testing.T, base string, lines []map[string]string) []Verdict {
 	if code := run(t.Context(), []string{"quote", "verify", "--batch", "-", "--base", base}, nil, &in, &out, &errs); code != 0 {
 		t.Fatalf("exit code %d: %s", code, &errs)
 	}
-	var got []Verdict
+	var got []verification.Verdict
 	for dec := json.NewDecoder(&out); ; {
 		var v struct {
-			Verdict
+			verification.Verdict
 			Claims json.RawMessage `json:"claims"`
 		}
 		if err := dec.Decode(&v); errors.Is(err, io.EOF) {

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 )
@@ -22,7 +22,7 @@ func TestEvidenceOfOtherVendors(t *testing.T) {
 	world := sim.NewWorld([32]byte{'m'}, nil)
 	dir := t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
-	if err := collateral.WriteRoot(in("root.pem"), world.Root()); err != nil {
+	if err := verification.WriteRoot(in("root.pem"), world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	machine, err := world.Machine("m")

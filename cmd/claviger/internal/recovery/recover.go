@@ -14,10 +14,10 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/machines"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -58,7 +58,7 @@ type recoverFlags struct {
 	policyFile  string
 	admit       []string // constraints for a build that no node policy allows yet
 	bundle      string   // file with collateral that the operator has fetched
-	trust       collateral.TrustFlags
+	trust       verification.TrustFlags
 
 	machinesFile string
 	ownFolder    string // the cluster folder with the lists of machines, if it is not that of policyFile
@@ -240,7 +240,7 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 }
 
 // newJudgeWithTrust combines a root of trust with --constraint, --admit and --bundle.
-func (f *recoverFlags) newJudgeWithTrust(s *cli.Streams, t *collateral.Trust) (j node.Judge, err error) {
+func (f *recoverFlags) newJudgeWithTrust(s *cli.Streams, t *verification.Trust) (j node.Judge, err error) {
 	j = node.Judge{Verifier: t.Verifier, Now: t.Now()}
 	j.Constraints, err = f.nodePolicy()
 	if err != nil {

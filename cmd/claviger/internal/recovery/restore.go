@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -298,7 +298,7 @@ func (r *restorer) evidenceFlags() recoverFlags {
 		constraints: r.Constraints,
 		bundle:      r.bundle,
 		ownFolder:   r.Dir,
-		trust:       collateral.TrustOfWorld(r.Sim),
+		trust:       verification.TrustOfWorld(r.Sim),
 	}
 	if len(r.Constraints) == 0 && manageapi.Folder(r.Dir).Has(clusterfolder.PolicyFile) {
 		f.policyFile = filepath.Join(r.Dir, clusterfolder.PolicyFile)

@@ -1,16 +1,13 @@
 // Package secret implements 'claviger secret' and 'claviger certificate'. None of its commands can read the value of a
-// stored secret.
+// stored secret. The logic is in package secretadmin.
 package secret
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 // Command returns the command group 'claviger secret'.
@@ -25,33 +22,4 @@ func Command(s *cli.Streams) *cobra.Command {
 		return cli.NoCommand(cmd, args)
 	}
 	return group
-}
-
-// path is the full name of a secret, as in acme/shop/db/password.
-type path struct {
-	policy string // acme/shop
-	name   string // db/password
-}
-
-func (p path) String() string { return p.policy + "/" + p.name }
-
-// parsePath parses a command's only argument as the full name of a secret. Its errors do not quote the arguments,
-// because the user may have passed the secret's value by mistake.
-func parsePath(args []string) (path, error) {
-	if len(args) > 1 || (len(args) == 1 && strings.Contains(args[0], "=")) {
-		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, " +
-			"where other programs and the shell's history see it: 'claviger secret put' reads it from --file or standard input")
-	}
-	parts := strings.SplitN(strings.Join(args, ""), "/", 3)
-	if len(parts) < 3 {
-		return path{}, cli.Usagef("specify the secret as TEAM/POLICY/NAME, as in acme/shop/payments")
-	}
-	p := path{parts[0] + "/" + parts[1], parts[2]}
-	if _, _, valid := govern.SplitName(p.policy); !valid {
-		return path{}, cli.Usagef("the name of a secret begins with its team and policy, which have only a-z, 0-9 and '-', as in acme/shop/payments")
-	}
-	if err := api.CheckSecretName(p.name); err != nil {
-		return path{}, cli.Usagef("%s", strings.TrimPrefix(err.Error(), api.ErrMalformed.Error()+": "))
-	}
-	return p, nil
 }

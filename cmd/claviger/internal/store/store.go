@@ -18,7 +18,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
@@ -44,7 +43,7 @@ type storeFlags struct {
 	s       *cli.Streams
 	cluster connect.Flags
 	image   connect.ImageFlags
-	key     key.Flags
+	key     connect.KeyFlags
 
 	registerName string
 	database     string

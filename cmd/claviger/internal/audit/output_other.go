@@ -1,8 +1,0 @@
-//go:build !unix
-
-package audit
-
-import "io/fs"
-
-// isDeleted returns false. By default, Windows refuses to delete a file that is open.
-func isDeleted(fs.FileInfo) bool { return false }
