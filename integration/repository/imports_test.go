@@ -1,6 +1,7 @@
 package repository
 
 import (
+	"cmp"
 	"fmt"
 	"go/parser"
 	"go/token"
@@ -25,7 +26,7 @@ func findViolations(rules map[string]rule, sources []repo.Package) []string {
 			continue
 		}
 		for _, imp := range src.Imports {
-			if why := r.checkImport(imp); why != "" {
+			if why := cmp.Or(checkGroupImport(src.Path, imp), r.checkImport(imp)); why != "" {
 				broken = append(broken, fmt.Sprintf("%s imports %s: %s", src.Path, imp, why))
 			}
 		}
@@ -37,6 +38,23 @@ func findViolations(rules map[string]rule, sources []repo.Package) []string {
 	}
 	slices.Sort(broken)
 	return broken
+}
+
+// checkGroupImport returns a reason if imp is a group of commands that the package from may not import, and "" otherwise.
+func checkGroupImport(from, imp string) string {
+	to, ours := strings.CutPrefix(imp, repo.Module+"/")
+	if !ours || !slices.Contains(groups, to) || from == "cmd/claviger" {
+		return ""
+	}
+	if from == groupException.from && to == groupException.to {
+		return ""
+	}
+	for _, parts := range splitGroups {
+		if slices.Contains(parts, from) && slices.Contains(parts, to) {
+			return ""
+		}
+	}
+	return "a group of commands is no library; move what both need into a package below them"
 }
 
 // checkImport returns the reason why the package may not import imp, or "" if it may.
@@ -249,6 +267,33 @@ func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 				t.Errorf("got the violations %q, want one that contains %q", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestGroupOfCommandsIsNoLibrary(t *testing.T) {
+	t.Parallel()
+	const dir = "cmd/claviger/internal/"
+	for _, tc := range []struct {
+		from, to string
+		refused  bool
+	}{
+		{"cmd/claviger", dir + "policy", false},
+		{dir + "key", dir + "admin", false},
+		{dir + "operate", dir + "recovery", false},
+		{dir + "key", dir + "policy", true},
+		{dir + "admin", dir + "firmware", true},
+		{dir + "console", dir + "cluster", true},
+		{dir + "cluster", dir + "quote", true},
+		{dir + "guestimage", dir + "operate", true},
+	} {
+		rules := map[string]rule{tc.from: {may: []string{tc.to}}} // an entry in the table does not lift the rule
+		got := findViolations(rules, []repo.Package{{Path: tc.from, Imports: []string{repo.Module + "/" + tc.to}}})
+		switch {
+		case !tc.refused && len(got) != 0:
+			t.Errorf("%s imports %s: got the violations %q, want none", tc.from, tc.to, got)
+		case tc.refused && (len(got) != 1 || !strings.Contains(got[0], "no library")):
+			t.Errorf("%s imports %s: got the violations %q, want one about groups", tc.from, tc.to, got)
+		}
 	}
 }
 
