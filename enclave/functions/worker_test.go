@@ -163,12 +163,25 @@ func TestExceptionOfALoadGoesOnlyToTheOwner(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
+	earlierSession := w.host.currentSession()
 	w.cfg.Runner = throwingRunner{w.runner}
 	w.restart()
 	refused := expectRefusal(t, w.client("p", "v1"), client.CodeScript, "echo")
 	if strings.Contains(refused.Message+refused.Stack, "sk-live") {
 		t.Errorf("the caller reads %+v", *refused)
 	}
+
+	// The refusal of another process's session quotes this host's own refusal.
+	target := w.client("p", "v1").Target
+	sealed, opener, err := client.SealCall(target, earlierSession, "echo", args())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = opener.OpenReply(must(w.host.Call(t.Context(), target.Project, "echo", target.Code, sealed)))
+	if !errors.Is(err, client.ErrStaleSession) || strings.Contains(err.Error(), "sk-live") {
+		t.Errorf("a call in an earlier session: %v, want a stale session without the exception", err)
+	}
+
 	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !strings.Contains(fmt.Sprint(err), "sk-live") {
 		t.Errorf("the owner's deployment: %v, want the exception", err)
 	}

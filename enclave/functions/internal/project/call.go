@@ -81,9 +81,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		}
 		_, isRefusal := err.(*wire.CallError)
 		c.needsRestart = c.optimistic && isRefusal
-		// Stored code can fail to load. It may be a worker, and the caller has not been admitted yet.
-		return withoutDiagnostics(c.refusalReply(p.refusalFor(err)),
-			"the deployed code throws an exception when it is loaded; its owner sees the cause when deploying it again")
+		return c.refusalReply(withoutLoadDiagnostics(p.refusalFor(err)))
 	}
 	c.current = current
 	defer current.release()

@@ -16,19 +16,24 @@ func (d *deployed) forCaller(reply *wire.ReplyMessage) *wire.ReplyMessage {
 	if !d.isWorker || d.store.project.pool.ShowWorkerLogs {
 		return reply
 	}
-	return withoutDiagnostics(reply, "the worker has thrown an exception, or was called without an HTTP request; "+
-		"its owner can read the cause with 'claviger fn logs', if the project has 'logs: owner'")
-}
-
-// withoutDiagnostics returns a copy of a reply without the log and the stack. The message replaces that of an exception.
-func withoutDiagnostics(reply *wire.ReplyMessage, message string) *wire.ReplyMessage {
 	stripped := *reply
 	stripped.Logs = nil
 	stripped.Truncated = false
 	stripped.Stack = ""
 	stripped.Name = ""
 	if reply.Code == wire.CodeScript {
-		stripped.Message = message
+		stripped.Message = "the worker has thrown an exception, or was called without an HTTP request; " +
+			"its owner can read the cause with 'claviger fn logs', if the project has 'logs: owner'"
 	}
 	return &stripped
+}
+
+// withoutLoadDiagnostics returns a refusal without the log and the exception of stored code that has failed to load.
+// That code may be a worker, and the caller has not been admitted yet.
+func withoutLoadDiagnostics(refused *wire.CallError) *wire.CallError {
+	if refused.Code == wire.CodeScript {
+		return wire.Refuse(wire.CodeScript,
+			"the deployed code throws an exception when it is loaded; its owner sees the cause when deploying it again")
+	}
+	return &wire.CallError{Code: refused.Code, Message: refused.Message, InForce: refused.InForce}
 }
