@@ -60,7 +60,7 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 	// 3. Consume the invocation id, before any other refusal. So a refused call never runs, even if the untrusted host delivers
 	// it again later. A query for a result changes nothing, and needs no session.
 	if len(r.Result) == 0 {
-		final := r.Later // clients send an asynchronous call again if its session is refused
+		final := r.Later // clients of 0.14.0 send an asynchronous call again if its session is refused
 		refused, sameRuntime := h.pool.Site().Take(ctx, r.Session, deliveryID(r.Invocation, code), final)
 		staleSession := refused != nil && refused.Code == wire.CodeStaleSession
 		// A project without data may still run a call whose session comes from another process of this runtime.

@@ -213,7 +213,7 @@ var callerFaults = map[client.Code]string{
 	client.CodeHashMismatch:    "Callers expect different code than is deployed: give them the new deployment.json",
 	client.CodePromise:         "Callers require a guarantee that the deployed code does not provide",
 	client.CodeProjectNotFound: "Callers request a project that this host does not have",
-	client.CodeStaleSession:    "Normal after a restart: clients retry automatically",
+	client.CodeStaleSession:    "Normal in the seconds after a restart: these calls fail with an unknown outcome",
 	client.CodeDuplicate:       "A duplicate call was rejected, so it ran only once",
 	client.CodeQuota:           "The host had no capacity for a project",
 }
