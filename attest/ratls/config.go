@@ -88,6 +88,8 @@ type Config struct {
 	// package checks it in the returned claims. An error rejects the peer, and its text is sent to the peer. Return a
 	// *RefusedError to choose the code and the text. If Verify is nil, no evidence is requested. A client must then set
 	// PeerKey, or it would trust any server.
+	//
+	// If ctx has ended, the peer gets CodeInternal instead of the error, so that it tries again.
 	Verify func(ctx context.Context, hello Hello, ev Evidence) (*attest.Verified, error)
 	// PeerOptional lets a server accept a client that sends no evidence, in which case Peer.Verified is nil. Evidence that
 	// is sent must still verify. Clients ignore this field.

@@ -89,7 +89,7 @@ func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l 
 	}
 	if err != nil {
 		err = wrapTimeout(ctx, err)
-		h.refuseAndClose(conn, err)
+		h.refuseAndClose(ctx, conn, err)
 		return nil, err
 	}
 	if h.isV2 {
@@ -111,7 +111,7 @@ func wrapTimeout(ctx context.Context, err error) error {
 
 // refuseAndClose tries to send the peer the reason for err, and closes conn. After this side's last frame it sends no
 // reason, because the peer's handshake may have succeeded by then.
-func (h *handshake) refuseAndClose(conn net.Conn, err error) {
+func (h *handshake) refuseAndClose(ctx context.Context, conn net.Conn, err error) {
 	defer conn.Close()
 	_, refused := errors.AsType[*RefusedError](err)
 	// A RefusedError inside ErrEvidence came from the Verify callback, not from this peer.
@@ -123,6 +123,10 @@ func (h *handshake) refuseAndClose(conn net.Conn, err error) {
 	if h.sentLastFrame {
 		h.tls.CloseWrite() // best effort: the peer also notices the closed connection
 		return
+	}
+	if ctx.Err() != nil {
+		// An eviction, a timeout or a stop may have caused the failure of Verify, which the peer would take as final.
+		err = ctx.Err()
 	}
 	r := refusalFor(err)
 	if writeFrame(h.tls, kindRefuse, refusalFrame{Code: string(r.Code), Message: r.Message}) == nil {

@@ -145,7 +145,7 @@ func (l *acceptor) handleConn(ctx context.Context, conn net.Conn, a *applicant) 
 		return
 	}
 	defer release()
-	// An evicted client gets no refusal. If it did not read that, its successor would have to wait.
+	// Close an evicted connection at once. If its client did not read a refusal, the successor would have to wait.
 	stop := context.AfterFunc(ctx, func() {
 		if errors.Is(context.Cause(ctx), errEvicted) {
 			conn.Close()

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -373,5 +374,61 @@ func TestFreeSlotGoesToTheAddressWithTheFewest(t *testing.T) {
 	}
 	if !slices.Contains(pool.waiters, earlier) {
 		t.Error("the address with a slot has got another")
+	}
+}
+
+// lateClosingListener delays the end of its connections, as a busy scheduler does.
+type lateClosingListener struct{ net.Listener }
+
+func (l lateClosingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return lateClosingConn{conn}, err
+}
+
+type lateClosingConn struct{ net.Conn }
+
+func (c lateClosingConn) Close() error {
+	time.Sleep(100 * time.Millisecond)
+	return c.Conn.Close()
+}
+
+// Verify fails if its context ends while it waits for collateral. A client would take that failure as a final verdict.
+func TestInterruptedVerificationIsNoVerdict(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t)
+	for name, interrupt := range map[string]func(*pipes, *Listener){
+		"eviction": func(inner *pipes, _ *Listener) { go io.Copy(io.Discard, inner.connectFrom("198.51.100.1:1")) },
+		"timeout":  func(*pipes, *Listener) {},
+		"stop":     func(_ *pipes, l *Listener) { l.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cfg := serverConfig(b, "node")
+				cfg.MaxHandshakes = 2
+				cfg.MaxPerAddress = 2
+				cfg.HandshakeTimeout = DefaultHandshakeTimeout / 2 // the client waits longer
+				cfg.Verify = func(ctx context.Context, _ Hello, _ Evidence) (*attest.Verified, error) {
+					<-ctx.Done()
+					time.Sleep(time.Millisecond)
+					return nil, errors.New("no collateral")
+				}
+				inner := newPipes()
+				l := NewListener(lateClosingListener{inner}, cfg)
+				defer l.Close()
+				var clients sync.WaitGroup
+				for range cfg.MaxHandshakes {
+					conn := inner.connectFrom(gateway)
+					clients.Go(func() {
+						_, err := Client(t.Context(), conn, clientConfig(b, "app"))
+						if r, ok := errors.AsType[*RefusedError](err); err == nil || (ok && r.Code != CodeInternal) {
+							t.Errorf("the client got %v, want a failure that it may retry", err)
+						}
+					})
+				}
+				synctest.Wait()
+				interrupt(inner, l)
+				clients.Wait()
+			})
+		})
 	}
 }
