@@ -111,7 +111,8 @@ type Status struct {
 // such as the lists of machines. The status must come from an attested connection.
 func (s *Status) CheckNodeRevision() error {
 	if s.Revision < api.RevisionMachines {
-		return errors.New("its release is too old for this command: " + api.UpgradeStep)
+		return errors.New("its release is too old for this command. Boot it with a current image, unless it serves a running cluster: " +
+			"in that case, " + api.UpgradeStep)
 	}
 	return nil
 }

@@ -256,6 +256,10 @@ func (r *recoveryRun) newSpareNode(address string) (*cluster.FolderNode, error) 
 // startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the given state, which is
 // Recovering or Rehearsing.
 func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) error {
+	// The last order repeats this check, but by then the target has been stopped, and has received files.
+	if err := r.VerifyNode(ctx, r.target); err != nil {
+		return err
+	}
 	// Stop whatever the target is running, so that it waits for the files.
 	if err := r.SendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
