@@ -1,4 +1,6 @@
-// Package deploy embeds the recipe of the guest image, so that 'claviger guest' needs no copy of this repository.
+// Package deploy is not part of the supported API, and can change in any release.
+//
+// It embeds the recipe of the guest image, so that 'claviger guest' needs no copy of this repository.
 package deploy
 
 import (

@@ -1,4 +1,6 @@
-// Package kds (for Claviger's own daemons) is the key derivation service. It releases keys to enclaves that prove which code they
+// Package kds is not part of the supported API, and can change in any release.
+//
+// It is the key derivation service. It releases keys to enclaves that prove which code they
 // run, and to nobody else. Programs that need a key use kds/client.
 //
 // A release authenticates evidence, checks the constraint, derives the key, and records the release in the replicated log. The

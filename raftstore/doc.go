@@ -1,5 +1,7 @@
-// Package raftstore replicates a deterministic state machine with hashicorp/raft, against an adversary who controls the
-// disk, the network and the clock. It is meant for Claviger's own daemons. It handles only replication: entries are
+// Package raftstore is not part of the supported API, and can change in any release.
+//
+// It replicates a deterministic state machine with hashicorp/raft, against an adversary who controls the
+// disk, the network and the clock. It handles only replication: entries are
 // opaque bytes, members are key hashes, and the caller gives both their meaning.
 //
 // # Each boot is a new server

@@ -1,4 +1,6 @@
-// Package vectortest gives tests the reference vectors: real quotes and collateral, with the verdicts of Intel's library.
+// Package vectortest is not part of the supported API, and can change in any release.
+//
+// It gives tests the reference vectors: real quotes and collateral, with the verdicts of Intel's library.
 // They are not in the repository: the command internal/testing/evidence assembles them. Tests look for them in
 // $CLAVIGER_VECTORS, or else in a default folder beside the repository (see [Dir]), and skip if there are none.
 package vectortest

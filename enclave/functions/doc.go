@@ -1,4 +1,6 @@
-// Package functions runs JavaScript functions in an enclave. The machine that they run on sees neither arguments nor
+// Package functions is not part of the supported API, and can change in any release.
+//
+// It runs JavaScript functions in an enclave. The machine that they run on sees neither arguments nor
 // results. A [Host] is the runtime inside the enclave, and the daemon claviger-fn is built on it. "The untrusted host"
 // means the machine outside the enclave, and anybody who controls it.
 //

@@ -1,4 +1,6 @@
-// Package derive computes keys from a root secret and a key's parameters. It is meant for Claviger's own daemons. It contains
+// Package derive is not part of the supported API, and can change in any release.
+//
+// It computes keys from a root secret and a key's parameters. It contains
 // the whole derivation, and no policy, evidence or storage. docs/reference/formats.md specifies it, with test vectors.
 // It is frozen, because any change would lose every key that was ever released.
 //

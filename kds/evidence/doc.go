@@ -1,4 +1,6 @@
-// Package evidence (for Claviger's own daemons) decides whether evidence is genuine, for one node of a cluster. Other
+// Package evidence is not part of the supported API, and can change in any release.
+//
+// It decides whether evidence is genuine, for one node of a cluster. Other
 // programs use package attest.
 //
 // A node uses the same Judge for apps, for joining machines and for members. The Judge verifies a quote with the newest of three

@@ -1,4 +1,6 @@
-// Package httpapi serves the key derivation service over HTTP. It is meant for Claviger's own daemons. It accepts strict JSON,
+// Package httpapi is not part of the supported API, and can change in any release.
+//
+// It serves the key derivation service over HTTP. It accepts strict JSON,
 // and answers with JSON or RFC 9457 problem documents. Its routes use gorilla/mux. It decides nothing about keys.
 //
 // It runs over attested channels (see [Server], [InFrames] and package ratls), or over EGo's TLS, which has the evidence in the

@@ -1,4 +1,6 @@
-// Package node (for Claviger's own daemons) assembles one node of a cluster: an enclave's evidence, attested channels, the
+// Package node is not part of the supported API, and can change in any release.
+//
+// It assembles one node of a cluster: an enclave's evidence, attested channels, the
 // replicated store, the key derivation service, and the admission of other nodes. Daemons, the demo and tests use the same
 // code. Their Config decides whether the enclave is real or simulated.
 //

@@ -1,4 +1,6 @@
-// Package state (for Claviger's own daemons) is the replicated state machine of the key derivation service. It is a pure
+// Package state is not part of the supported API, and can change in any release.
+//
+// It is the replicated state machine of the key derivation service. It is a pure
 // function from committed entries to state. It uses no clock, randomness or I/O, and writes nothing in map order. So all
 // nodes that applied the same entries have the same snapshot bytes.
 //

@@ -1,4 +1,6 @@
-// Package tiles publishes the transparency log of key releases as files that anybody can serve and check. It also asks witnesses to
+// Package tiles is not part of the supported API, and can change in any release.
+//
+// It publishes the transparency log of key releases as files that anybody can serve and check. It also asks witnesses to
 // cosign the log's head, and watches a published log.
 //
 // The formats are specified by C2SP: tlog-tiles, checkpoints in signed notes, and the witness protocol. So other tools for

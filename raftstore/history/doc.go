@@ -1,5 +1,7 @@
-// Package history reads the archives of dead servers, inside the enclave that recovers the cluster from them. It is meant for
-// Claviger's own daemons. Inspect decrypts one archive. Compare finds how several archives are related, and which is the newest.
+// Package history is not part of the supported API, and can change in any release.
+//
+// It reads the archives of dead servers, inside the enclave that recovers the cluster from them.
+// Inspect decrypts one archive. Compare finds how several archives are related, and which is the newest.
 // Replay brings a state machine to the state at the end of an archive.
 //
 // The package proves that the named server wrote every record, at that position in its hash chain, and that no record is missing

@@ -1,4 +1,6 @@
-// Package raftstoretest runs clusters of stores in tests outside of package raftstore: a [Net] connects them, and they apply entries to a
+// Package raftstoretest is not part of the supported API, and can change in any release.
+//
+// It runs clusters of stores in tests outside of package raftstore: a [Net] connects them, and they apply entries to a
 // [List].
 package raftstoretest
 

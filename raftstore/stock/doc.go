@@ -1,4 +1,6 @@
-// Package stock tests attacks against plain hashicorp/raft, set up as its documentation recommends: BoltStore for the log and the
+// Package stock is not part of the supported API, and can change in any release.
+//
+// It tests attacks against plain hashicorp/raft, set up as its documentation recommends: BoltStore for the log and the
 // votes, FileSnapshotStore, NetworkTransport and DefaultConfig. The tests show why raftstore needs its rules, and whether it
 // still needs them with each new version of the library. Package raftstore tests the same attacks against its own store, and
 // raftstore/DESIGN.md compares the outcomes.

@@ -1,4 +1,6 @@
-// Package pcsserver serves a simulated PKI over HTTP. It imitates version 4 of Intel's provisioning certification service
+// Package pcsserver is not part of the supported API, and can change in any release.
+//
+// It serves a simulated PKI over HTTP. It imitates version 4 of Intel's provisioning certification service
 // (PCS), or Intel's caching service (PCCS), and can inject faults. It is only for simulators, tests and demonstrations,
 // because anyone with the seed of the simulated root can forge evidence under it.
 //

@@ -1,5 +1,7 @@
-// Package egress implements fetch for functions. It is an HTTP client inside the enclave that reaches only the origins that
-// a project's owner has listed and the machine's operator allows. It is meant for Claviger's own daemons.
+// Package egress is not part of the supported API, and can change in any release.
+//
+// It implements fetch for functions. It is an HTTP client inside the enclave that reaches only the origins that
+// a project's owner has listed and the machine's operator allows.
 //
 //	client := egress.New(egress.Config{Permissions: permissions}) // one for the machine
 //	list, err := egress.ParseList([]string{"https://api.example.org"})

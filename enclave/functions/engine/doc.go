@@ -1,4 +1,6 @@
-// Package engine, for Claviger's own daemons, runs confidential functions written in JavaScript. Each call runs one
+// Package engine is not part of the supported API, and can change in any release.
+//
+// It runs confidential functions written in JavaScript. Each call runs one
 // bundle in its own WebAssembly sandbox, which has no direct access to keys or to the network. The JavaScript engine is
 // QuickJS-NG, compiled to WebAssembly, instrumented by package meter, and run by wazero. It uses our own host interface
 // instead of WASI's. With the build tag aot, the same module runs as Go code: see [Engine.Translated].

@@ -1,4 +1,6 @@
-// Package releasedtest imitates the clients and nodes of the first release, for compatibility tests. Those programs know only
+// Package releasedtest is not part of the supported API, and can change in any release.
+//
+// It imitates the clients and nodes of the first release, for compatibility tests. Those programs know only
 // the fields below, and refuse all other fields. They neither send nor read a revision header. Do not change this package's
 // behaviour.
 package releasedtest

@@ -1,4 +1,6 @@
-// Package governtest provides people with SSH keys, for tests that need signed statements.
+// Package governtest is not part of the supported API, and can change in any release.
+//
+// It provides people with SSH keys, for tests that need signed statements.
 package governtest
 
 import (

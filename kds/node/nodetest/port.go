@@ -1,4 +1,6 @@
-// Package nodetest reserves ports for tests that run nodes.
+// Package nodetest is not part of the supported API, and can change in any release.
+//
+// It reserves ports for tests that run nodes.
 package nodetest
 
 import (

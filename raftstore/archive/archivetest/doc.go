@@ -1,4 +1,6 @@
-// Package archivetest is the conformance suite for the archives of a raftstore.Store:
+// Package archivetest is not part of the supported API, and can change in any release.
+//
+// It is the conformance suite for the archives of a raftstore.Store:
 //
 //   - [Conform] checks order, limits, durability before acknowledgement, Cut and Drop, and a crash at every byte of the last
 //     record. Each disk fault must be reported, and must fail the archive permanently.

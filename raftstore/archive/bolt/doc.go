@@ -1,4 +1,6 @@
-// Package bolt stores the archive of a raftstore.Store in a raft-boltdb file. It is meant for Claviger's own daemons.
+// Package bolt is not part of the supported API, and can change in any release.
+//
+// It stores the archive of a raftstore.Store in a raft-boltdb file.
 //
 // bbolt maps its file into memory and follows pointers inside it, which is unsafe if the disk is hostile. Use this archive only
 // in the simulator or outside the enclave; inside an enclave, use archive/file. Records are encrypted and hash-chained before

@@ -1,4 +1,6 @@
-// Package file stores the archive of a raftstore.Store in append-only files. It is meant for Claviger's own daemons.
+// Package file is not part of the supported API, and can change in any release.
+//
+// It stores the archive of a raftstore.Store in append-only files.
 //
 // The archive of each server id is a new directory of numbered segment files, which are written with plain pwrite and fdatasync.
 // It is the default archive inside a TEE, because it maps no file and reads nothing while the store runs. It refuses an existing

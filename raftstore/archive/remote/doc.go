@@ -1,5 +1,7 @@
-// Package remote stores the archive of a raftstore.Store on a server that runs on the host. It is meant for Claviger's own
-// daemons. The client, [Archive], implements raftstore.Archive inside a TEE. The [Server] runs outside, and writes the records
+// Package remote is not part of the supported API, and can change in any release.
+//
+// It stores the archive of a raftstore.Store on a server that runs on the host.
+// The client, [Archive], implements raftstore.Archive inside a TEE. The [Server] runs outside, and writes the records
 // to any [Backend]. cmd/claviger-archive is such a server. Its optional raft-boltdb database must not be opened inside a TEE,
 // because it maps its file into memory and follows pointers in it.
 //

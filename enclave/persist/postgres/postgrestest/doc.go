@@ -1,4 +1,6 @@
-// Package postgrestest gives tests a PostgreSQL server.
+// Package postgrestest is not part of the supported API, and can change in any release.
+//
+// It gives tests a PostgreSQL server.
 //
 // [Schema] is for tests that need a database: it uses the server that the environment variable CLAVIGER_POSTGRES names, and
 // otherwise one that it starts from the programs on this machine. [Start] is for tests that stop, restart or limit a server,
