@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // amdRoots returns the SEV-SNP root keys that belong to a root of trust. Configuring Intel's root means trusting the

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
 	"github.com/claviger/claviger/attest/vectortest"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // vendorFixture is a simulated PKI and a verifier that trusts it, for tests with evidence from AMD, Azure and Intel.

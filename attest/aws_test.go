@@ -14,10 +14,10 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/vectortest"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 const genuineNitroTPM = "platforms/nitro/8d02c24a9752e925.cbor"

@@ -24,11 +24,11 @@ import (
 	"github.com/google/go-sev-guest/verify/trust"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
 	"github.com/claviger/claviger/attest/vectortest"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // rawECDSA checks one signature over the hash of a report.

@@ -5,8 +5,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/framing"
 )
 

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // One part of the wrong size is enough for a refusal.

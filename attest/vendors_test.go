@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/framing"
 )
 

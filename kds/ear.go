@@ -11,8 +11,8 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ear"
-	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/internal/buildinfo"
+	"github.com/claviger/claviger/internal/oereport"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"

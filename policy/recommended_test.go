@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/policy"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/period"
 )
 

@@ -70,7 +70,7 @@ jobs:
             ~/.cache
             /go/pkg/mod
           # The jobs of .ci/release use the first job's entry, to stay within GitHub's limit for caches.
-          key: ${{ startsWith(matrix.job, 'run ') && strategy.job-index || '0' }}-${{ hashFiles('go.sum', 'internal/python/download/pin.txt') }}
+          key: ${{ startsWith(matrix.job, 'run ') && strategy.job-index || '0' }}-${{ hashFiles('go.sum', 'cmd/claviger/internal/fn/download/pin.txt') }}
       - run: git config --global --add safe.directory '*'
       - name: Take Debian's archive as of the commit, so that the files can be rebuilt
         if: matrix.job == 'release downloads'

@@ -4,7 +4,7 @@ name: Python interpreter
 on:
   push:
     branches: [main]
-    paths: [internal/python/download/pin.txt] # GitHub ignores this for tags
+    paths: [cmd/claviger/internal/fn/download/pin.txt] # GitHub ignores this for tags
     tags: ['v*']
   workflow_dispatch:
 

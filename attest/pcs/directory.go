@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/paste"
 	"github.com/claviger/claviger/internal/threads"
 )
 

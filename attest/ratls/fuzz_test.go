@@ -9,7 +9,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // FuzzFrame feeds hostile bytes to every frame. What is accepted has one encoding and is within its bound, and refusals

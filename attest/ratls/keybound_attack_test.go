@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // keyAttacks are aimed at the key-bound mode. What that mode cannot stop, replay of a live key's own evidence and diversion

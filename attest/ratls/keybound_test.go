@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // keyQuote returns the quote function of a genuine enclave on the named machine.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/internal/keyupdate"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // keyBound holds one side's configuration and certificate for key-bound TLS, in which the certificate carries a quote over

@@ -9,7 +9,7 @@ import (
 	"encoding/pem"
 	"fmt"
 
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // ErrOEReport says that bytes are not an Open Enclave report of a remote SGX enclave.

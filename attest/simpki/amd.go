@@ -20,9 +20,9 @@ import (
 	"filippo.io/keygen"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // The simulated AMD signs under the same root key as the simulated Intel. It uses ECDSA keys where the real AMD uses RSA.

@@ -58,7 +58,7 @@ func newGuideUser(t *testing.T, platform string) *guideUser {
 }
 
 func readTestData(t *testing.T, name string) string {
-	return clitest.Read(t, "../../attest/measure/testdata/"+name)
+	return clitest.Read(t, "../../internal/measure/testdata/"+name)
 }
 
 func (u *guideUser) pathOf(name string) string { return filepath.Join(u.dir, name) }

@@ -12,10 +12,10 @@ import (
 	"github.com/google/go-tpm/tpm2/transport"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/tsm"
 )
 

@@ -5,7 +5,7 @@
 //
 // On Azure, Microsoft's paravisor runs below the guest, and only the paravisor can request the hardware's report. It gives
 // the guest a virtual TPM. The evidence has three parts: the hardware's report about the paravisor, the paravisor's
-// statement of the TPM's attestation key, and a quote by that key. See attest/azure.
+// statement of the TPM's attestation key, and a quote by that key. See internal/azure.
 //
 // Two local services of the host supply what the paravisor cannot: on AMD the certificate of the chip's key, and on Intel a
 // TD quote. Their responses are signed by the vendors. A response for another report or another TD is refused, and is

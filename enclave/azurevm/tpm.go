@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-tpm/tpm2"
 	"github.com/google/go-tpm/tpm2/transport"
 
-	"github.com/claviger/claviger/attest/azure"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // Handles of the TPM objects that Azure's paravisor provides or reads.

@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/internal/queue"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/oereport"
 	"github.com/claviger/claviger/internal/startcheck"
 	"github.com/claviger/claviger/internal/threads"
 )

@@ -7,10 +7,10 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // paravisorName returns the string that stands for the paravisor of a simulated VM on Azure.

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/attest/measure"
+	"github.com/claviger/claviger/internal/measure"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )

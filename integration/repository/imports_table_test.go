@@ -104,7 +104,6 @@ var importTable = map[string]rule{
 	"internal/backup":                {may: []string{"enclave/persist", "kds/api"}},
 	"internal/bundle":                {},
 	"internal/python":                {},
-	"internal/python/download":       {may: []string{"internal/python", "internal/buildinfo"}},
 	"internal/python/pack":           {may: []string{"internal/python"}},
 	"internal/python/pythontest":     {may: []string{"internal/python"}},
 	"internal/interrupt":             {},
@@ -129,7 +128,7 @@ var importTable = map[string]rule{
 	"internal/testing/formatvectors": {may: []string{"enclave/secret", "kds/api", "kds/derive"}},
 	"internal/testing/fakevm":        {may: []string{"*", "internal/platform", "internal/testing/fakenitro"}, sim: true},
 	"internal/testing/faulttest":     {},
-	"internal/testing/egotest":       {may: []string{"attest", "attest/oereport"}, sim: true},
+	"internal/testing/egotest":       {may: []string{"attest", "internal/oereport"}, sim: true},
 	"cmd/claviger/internal/history": {may: []string{
 		"cmd/claviger/internal/access", "cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
 	}},
@@ -149,17 +148,17 @@ var importTable = map[string]rule{
 	"internal/batch":                    {},
 	"internal/tsm":                      {},
 	"internal/platform": {may: []string{
-		"attest", "attest/paste", "attest/pcs", "attest/ratls", "attest/snp", "enclave", "enclave/awsnitro",
+		"attest", "internal/paste", "attest/pcs", "attest/ratls", "attest/snp", "enclave", "enclave/awsnitro",
 		"enclave/azurevm", "enclave/ego", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
 		"internal/platform/addressbook", "internal/platform/clusterfile", "kds/api",
 	}},
 	"internal/vsock": {may: []string{
 		"enclave", "internal/platform", "internal/platform/clusterfile",
 	}},
-	"internal/platform/pod": {may: []string{
+	"cmd/internal/guest/pod": {may: []string{
 		"attest", "attest/snp", "enclave", "enclave/secret", "enclave/snpguest",
 	}},
-	"internal/platform/gramine":     {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
+	"cmd/internal/guest/gramine":    {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
 	"internal/platform/addressbook": {may: []string{"kds/api"}},
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api"}},
 	"internal/lifecycle/outage":     {may: []string{"kds/api", "kds/client", "internal/readiness", "internal/refusal"}},
@@ -199,27 +198,27 @@ var importTable = map[string]rule{
 	"internal/lifecycle/keyroot":                       {may: []string{"enclave/secret", "kds/api"}},
 
 	"attest": {may: []string{
-		"attest/azure", "attest/internal/dcap", "attest/nitro", "attest/pck", "attest/sgx", "attest/snp",
+		"internal/azure", "attest/internal/dcap", "attest/nitro", "attest/pck", "attest/sgx", "attest/snp",
 		"attest/tcb", "attest/tdx",
 	}, pure: true},
-	"attest/internal/dcap": {pure: true},
-	"attest/snp":           {pure: true},
-	"attest/nitro":         {pure: true},
-	"attest/azure":         {may: []string{"attest/snp"}, pure: true},
-	"attest/measure":       {may: []string{"attest/measure/grub"}, pure: true},
-	"attest/measure/grub":  {pure: true},
-	"attest/sgx":           {may: []string{"attest/internal/dcap"}, pure: true},
-	"attest/tdx":           {may: []string{"attest/internal/dcap"}, pure: true},
-	"attest/pck":           {pure: true},
-	"attest/tcb":           {pure: true},
-	"attest/paste":         {may: []string{"attest", "attest/nitro", "attest/oereport"}, pure: true},
-	"attest/pcs":           {may: []string{"attest", "attest/paste", "attest/snp", "internal/threads"}},
-	"attest/ear":           {may: []string{"attest", "attest/snp", "internal/strictjson"}},
-	"attest/oereport":      {pure: true},
-	"attest/ratls":         {may: []string{"attest", "attest/oereport"}},
-	"attest/vectortest":    {},
+	"attest/internal/dcap":  {pure: true},
+	"attest/snp":            {pure: true},
+	"attest/nitro":          {pure: true},
+	"internal/azure":        {may: []string{"attest/snp"}, pure: true},
+	"internal/measure":      {may: []string{"internal/measure/grub"}, pure: true},
+	"internal/measure/grub": {pure: true},
+	"attest/sgx":            {may: []string{"attest/internal/dcap"}, pure: true},
+	"attest/tdx":            {may: []string{"attest/internal/dcap"}, pure: true},
+	"attest/pck":            {pure: true},
+	"attest/tcb":            {pure: true},
+	"internal/paste":        {may: []string{"attest", "attest/nitro", "internal/oereport"}, pure: true},
+	"attest/pcs":            {may: []string{"attest", "internal/paste", "attest/snp", "internal/threads"}},
+	"attest/ear":            {may: []string{"attest", "attest/snp", "internal/strictjson"}},
+	"internal/oereport":     {pure: true},
+	"attest/ratls":          {may: []string{"attest", "internal/oereport"}},
+	"attest/vectortest":     {},
 	"attest/simpki": {may: []string{
-		"attest", "attest/azure", "attest/pck", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx",
+		"attest", "internal/azure", "attest/pck", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx",
 	}},
 	"attest/simpki/pcsserver": {may: []string{"attest", "attest/simpki"}},
 
@@ -229,10 +228,10 @@ var importTable = map[string]rule{
 
 	"internal/tdattributes": {pure: true},
 
-	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
+	"policy": {may: []string{"internal/azure", "attest/snp", "attest"}, pure: true},
 
 	"kds": {may: []string{
-		"attest", "attest/ear", "attest/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive",
+		"attest", "attest/ear", "internal/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive",
 		"kds/evidence", "kds/govern", "kds/internal/authority", "kds/internal/rootsecrets", "kds/state",
 		"policy",
 	}},
@@ -291,20 +290,20 @@ var importTable = map[string]rule{
 		"attest", "attest/snp", "enclave", "enclave/internal/queue", "enclave/secret", "internal/tsm",
 	}},
 	"enclave/azurevm": {may: []string{
-		"attest", "attest/azure", "attest/snp", "enclave", "enclave/internal/queue", "enclave/secret",
+		"attest", "internal/azure", "attest/snp", "enclave", "enclave/internal/queue", "enclave/secret",
 		"enclave/tdxguest", "internal/tsm",
 	}},
 	"enclave/awsnitro": {may: []string{
 		"attest", "attest/snp", "enclave", "enclave/internal/queue", "enclave/secret", "internal/tsm",
 	}},
 	"enclave/ego": {may: []string{
-		"attest/oereport", "enclave", "enclave/internal/queue", "enclave/secret", "internal/threads",
+		"internal/oereport", "enclave", "enclave/internal/queue", "enclave/secret", "internal/threads",
 	}},
 	"enclave/tdxguest": {may: []string{
 		"enclave", "enclave/internal/queue", "enclave/secret", "internal/tsm",
 	}},
 	"enclave/sim": {may: []string{
-		"attest", "attest/azure", "attest/nitro", "attest/sgx", "attest/snp", "attest/tdx", "enclave",
+		"attest", "internal/azure", "attest/nitro", "attest/sgx", "attest/snp", "attest/tdx", "enclave",
 		"enclave/internal/queue", "enclave/secret", "internal/strictjson",
 	}, sim: true},
 	"enclave/attested":     {may: []string{"attest", "attest/nitro", "internal/strictjson", "policy"}},
@@ -340,18 +339,18 @@ var importTable = map[string]rule{
 	}},
 	"enclave/functions/engine": {may: []string{
 		"enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule",
-		"enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern",
-		"enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl",
+		"enclave/functions/internal/locale", "enclave/functions/internal/meter", "enclave/functions/internal/pattern",
+		"enclave/functions/internal/webcrypto", "enclave/functions/internal/weburl",
 		"enclave/functions/internal/engineapi", "enclave/functions/internal/wasi", "enclave/internal/fairqueue",
 		"internal/python",
 	}},
-	"enclave/functions/engine/locale":    {},
-	"enclave/functions/engine/meter":     {},
-	"enclave/functions/engine/pattern":   {},
-	"enclave/functions/engine/webcrypto": {},
-	"enclave/functions/engine/weburl":    {},
+	"enclave/functions/internal/locale":    {},
+	"enclave/functions/internal/meter":     {},
+	"enclave/functions/internal/pattern":   {},
+	"enclave/functions/internal/webcrypto": {},
+	"enclave/functions/internal/weburl":    {},
 	"enclave/functions/egress": {may: []string{
-		"enclave/functions/engine", "enclave/functions/engine/weburl", "enclave/functions/internal/allowlist",
+		"enclave/functions/engine", "enclave/functions/internal/weburl", "enclave/functions/internal/allowlist",
 		"enclave/internal/fairqueue", "enclave/internal/queue",
 	}},
 
@@ -361,7 +360,7 @@ var importTable = map[string]rule{
 	"enclave/functions/engine/internal/aot/generate": {may: []string{
 		"enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule",
 	}},
-	"enclave/functions/engine/internal/jsmodule": {may: []string{"enclave/functions/engine/meter"}},
+	"enclave/functions/engine/internal/jsmodule": {may: []string{"enclave/functions/internal/meter"}},
 
 	"enclave/functions/internal/engineapi": {pure: true},
 	"enclave/functions/internal/wasi":      {},
@@ -434,7 +433,7 @@ var importTable = map[string]rule{
 	}},
 	"cmd/internal/timeservers": {},
 	"cmd/internal/manage": {may: []string{
-		"attest", "attest/paste", "attest/pcs", "attest/ratls", "cmd/internal/manageapi",
+		"attest", "internal/paste", "attest/pcs", "attest/ratls", "cmd/internal/manageapi",
 		"cmd/internal/timeservers", "internal/platform", "internal/platform/clusterfile", "internal/readiness",
 		"kds/api",
 	}},
@@ -453,6 +452,7 @@ var importTable = map[string]rule{
 		"*", "cmd/internal/agent", "cmd/internal/agent/agentenv", "cmd/internal/agent/files", "cmd/internal/agent/renewal",
 		"cmd/internal/agent/spiffe", "cmd/internal/agent/svid", "cmd/internal/agent/vault", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/userinput",
+		"cmd/internal/guest/gramine", "cmd/internal/guest/pod",
 		"cmd/internal/container", "cmd/internal/container/launcher", "cmd/internal/container/logserver",
 	}},
 	"internal/sim/simworld":   {may: []string{"*"}, sim: true},
@@ -476,7 +476,7 @@ var importTable = map[string]rule{
 	"cmd/claviger":                    {may: append([]string{"cmd/claviger/internal/connect", "cmd/internal/cli", "*", "internal/sim/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/jsonlines": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/files": {may: []string{
-		"attest", "attest/paste", "cmd/internal/cli", "kds/api", "kds/govern",
+		"attest", "internal/paste", "cmd/internal/cli", "kds/api", "kds/govern",
 	}},
 	"cmd/claviger/internal/connect":       {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
 	"cmd/claviger/internal/registers":     {may: []string{"*", "cmd/claviger/internal/connect", "cmd/internal/cli"}},
@@ -560,7 +560,9 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/adminapi": groupRule(
 		"cmd/claviger/internal/audittrail", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secretadmin",
 	),
+	"cmd/claviger/internal/fn/download": {may: []string{"internal/python", "internal/buildinfo"}},
 	"cmd/claviger/internal/fn": groupRule(
+		"cmd/claviger/internal/fn/download",
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/fnsettings", "cmd/claviger/internal/loopback",
 		"cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),

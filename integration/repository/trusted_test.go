@@ -18,9 +18,9 @@ import (
 // stands for all packages below it.
 var (
 	trustedByAll = []string{
-		"attest", "attest/azure", "attest/internal/dcap", "attest/nitro", "attest/oereport", "attest/pck",
+		"attest", "internal/azure", "attest/internal/dcap", "attest/nitro", "internal/oereport", "attest/pck",
 		"attest/pcs", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx", "attest/ear", "attest/ratls",
-		"attest/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego",
+		"internal/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego",
 		"enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest", "kds/api",
 		"kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon",
 		"internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform",
@@ -48,7 +48,7 @@ var (
 		}, trustedByHolders...),
 		"cmd/claviger-guest": append([]string{
 			"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks",
-			"cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock",
+			"cmd/internal/userinput", "cmd/internal/guest/gramine", "cmd/internal/guest/pod", "internal/vsock",
 			"cmd/internal/container", "cmd/internal/container/launcher",
 			"cmd/internal/container/logapi", "cmd/internal/container/logserver", "cmd/internal/manageapi",
 			"internal/lifecycle/blobs", "internal/sealing",

@@ -14,13 +14,13 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
 	"github.com/claviger/claviger/integration/internal/browsertest"
 	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 

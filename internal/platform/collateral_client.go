@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // SettingNames holds the flags or environment variables from which the fields of a Collateral come.

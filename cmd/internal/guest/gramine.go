@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/platform/gramine"
+	"github.com/claviger/claviger/cmd/internal/guest/gramine"
 	"github.com/claviger/claviger/kds/derive"
 )
 

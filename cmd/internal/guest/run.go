@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/platform/gramine"
+	"github.com/claviger/claviger/cmd/internal/guest/gramine"
 )
 
 // KeysVariable is the environment variable that names the directory with a program's keys. CREDENTIALS_DIRECTORY names the same

@@ -11,11 +11,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/guest/gramine"
+	"github.com/claviger/claviger/cmd/internal/guest/pod"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/platform"
-	"github.com/claviger/claviger/internal/platform/gramine"
-	"github.com/claviger/claviger/internal/platform/pod"
 	"github.com/claviger/claviger/kds/api"
 )
 

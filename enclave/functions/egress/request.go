@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
-	"github.com/claviger/claviger/enclave/functions/engine/weburl"
 	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
+	"github.com/claviger/claviger/enclave/functions/internal/weburl"
 )
 
 // fetchError returns an error whose reason the script may see.

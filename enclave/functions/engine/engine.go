@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine/internal/aot"
 	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 )
 
 // A memory error of QuickJS usually goes unnoticed: a short call never collects garbage, and a freed block keeps its

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/tetratelabs/wazero/api"
 )
 

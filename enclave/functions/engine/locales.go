@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/text/unicode/norm"
 
-	"github.com/claviger/claviger/enclave/functions/engine/locale"
+	"github.com/claviger/claviger/enclave/functions/internal/locale"
 )
 
 // opLocale is the number of the operation by which the engine's JavaScript side asks the host for locale-aware comparison

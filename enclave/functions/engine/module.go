@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"

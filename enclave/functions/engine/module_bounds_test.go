@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/internal/testing/testtier"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 )
 

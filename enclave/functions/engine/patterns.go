@@ -3,7 +3,7 @@ package engine
 import (
 	"context"
 
-	"github.com/claviger/claviger/enclave/functions/engine/pattern"
+	"github.com/claviger/claviger/enclave/functions/internal/pattern"
 )
 
 // patternCall is a special argument count. It tells the host that the call comes from QuickJS's regular expression compiler,

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/claviger/claviger/enclave/functions/engine/locale"
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/locale"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/tetratelabs/wazero/api"
 )
 

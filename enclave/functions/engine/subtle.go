@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/enclave/functions/engine/webcrypto"
+	"github.com/claviger/claviger/enclave/functions/internal/webcrypto"
 )
 
 // maxCrypto bounds the data of one crypto.subtle operation, in bytes, so that it takes only a few milliseconds. Digests

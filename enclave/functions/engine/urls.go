@@ -3,7 +3,7 @@ package engine
 import (
 	"strings"
 
-	"github.com/claviger/claviger/enclave/functions/engine/weburl"
+	"github.com/claviger/claviger/enclave/functions/internal/weburl"
 )
 
 // maxURL bounds a URL, and each value that is assigned to a part of one, in bytes.

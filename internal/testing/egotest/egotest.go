@@ -16,8 +16,8 @@ import (
 	"github.com/edgelesssys/ego/attestation"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // Hash computes the report data that binds a certificate's report to its public key.

@@ -67,7 +67,7 @@ func ServeEmptyImage(t testing.TB) string {
 // different measurement. If the command line is empty, the image has no such section.
 func UnifiedKernel(t testing.TB, commandLine, initrd string) []byte {
 	t.Helper()
-	kernel, err := os.ReadFile(harness.Checkout("attest/measure/testdata/boot/app.efi"))
+	kernel, err := os.ReadFile(harness.Checkout("internal/measure/testdata/boot/app.efi"))
 	if err != nil {
 		t.Fatalf("read the program that stands in for Linux: %v", err)
 	}

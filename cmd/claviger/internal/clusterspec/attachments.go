@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // Attachments returns the files that a machine's configuration refers to: PEM files and offline collateral. A PEM file

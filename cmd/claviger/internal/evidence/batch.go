@@ -12,12 +12,12 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/nitro"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/jsonlines"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/strictjson"
 )
 

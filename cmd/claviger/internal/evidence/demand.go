@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/policy"
 )
 

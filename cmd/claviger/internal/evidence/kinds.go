@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // kind describes a kind of evidence: which parts (files) it has, which demands it supports, and how to verify it. A demand

@@ -10,10 +10,10 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/attest/nitro"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // readParts reads the files of a request, and returns each part in the form that its strict parser expects. An error means

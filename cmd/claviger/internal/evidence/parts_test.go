@@ -21,10 +21,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // parts holds the files of a piece of evidence, by their names on the command line.

@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/textfile"
 )
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/claviger/claviger/attest/paste"
+	"github.com/claviger/claviger/internal/paste"
 	"github.com/claviger/claviger/internal/textfile"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/attest/paste"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // An SEV-SNP report begins like an Intel quote. The error must identify it as a report, and not as a damaged quote.

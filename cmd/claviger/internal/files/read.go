@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // Form describes how to decode one kind of input file.

@@ -15,11 +15,11 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/fn/download"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/python"
-	"github.com/claviger/claviger/internal/python/download"
 	"github.com/claviger/claviger/internal/python/pack"
 )
 

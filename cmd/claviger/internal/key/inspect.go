@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 // blobHeader is the JSON output of 'claviger key inspect'. It identifies the key that a sealed blob needs. Nothing in it is

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/attest/measure"
-	"github.com/claviger/claviger/attest/measure/grub"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
+	"github.com/claviger/claviger/internal/measure/grub"
 )
 
 // hasBootFiles reports whether the command line names something to boot: an image, or partitions with GRUB.

@@ -9,16 +9,16 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/measure"
 	amd "github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/policy"
 )
 
-// attest/measure/DESIGN.md has the reasons for these warnings.
+// internal/measure/DESIGN.md has the reasons for these warnings.
 const (
 	diskWarning = "EDK2 can start a kernel of the host without measuring it, and that kernel can imitate a boot from a disk. " +
 		"On your own server, use EDK2 2025.11 or later, start a unified kernel image with QEMU's -kernel, and measure it without --disk"

@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/measure"
 )
 
 // machineKinds maps the kind of measurement registers in an event log to the kind of machine.

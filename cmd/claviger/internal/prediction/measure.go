@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/initdata"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
 )
 
 // event is one entry of an event log.

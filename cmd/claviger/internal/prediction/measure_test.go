@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// recordedFile returns the path of a file in the test data of package attest/measure.
+// recordedFile returns the path of a file in the test data of package internal/measure.
 func recordedFile(name string) string {
 	return filepath.Join("..", "..", "..", "..", "attest", "measure", "testdata", name)
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
 )
 
 // checkCombination refuses invalid combinations of flags. It also refuses a flag that would have no effect, because the user

@@ -7,9 +7,9 @@ import (
 	"io"
 	"os"
 
-	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
 )
 
 // readFile reads an input that is parsed in memory.

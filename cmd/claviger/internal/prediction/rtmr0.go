@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/measure"
 )
 
 // RTMR0 always depends on something that a machine has reported. These texts tell the user what that is.

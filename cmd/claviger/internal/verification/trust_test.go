@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/paste"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds/api"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/tetratelabs/wazero/api"
 
 	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 

@@ -3,7 +3,7 @@ package jsmodule
 import (
 	"slices"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 )
 
 // allocationCorrections protect code of QuickJS-NG 0.15.1 that corrupts memory after a failed allocation. They mark such

@@ -3,7 +3,7 @@ package jsmodule
 import (
 	"slices"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 )
 
 // collectionCorrections are binary patches for the maps and arrays of QuickJS. In package engine, testdata/builtins measures

@@ -1,6 +1,6 @@
 package jsmodule
 
-import "github.com/claviger/claviger/enclave/functions/engine/meter"
+import "github.com/claviger/claviger/enclave/functions/internal/meter"
 
 // corrections are binary patches for bugs in the pinned build of QuickJS. They cover what JavaScript code cannot replace,
 // such as operators. Other bugs are fixed in prelude/repairs.js. Package meter refuses a build in which the old instructions

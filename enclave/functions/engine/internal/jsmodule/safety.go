@@ -3,7 +3,7 @@ package jsmodule
 import (
 	"slices"
 
-	"github.com/claviger/claviger/enclave/functions/engine/meter"
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
 )
 
 // safetyCorrections prevent memory errors of QuickJS-NG 0.15.1. Each has a case in testdata/safety/cases.js of package

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"github.com/claviger/claviger/attest/measure/grub"
+	"github.com/claviger/claviger/internal/measure/grub"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 

@@ -18,11 +18,11 @@ import (
 	"unicode/utf16"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/attest/oereport"
-	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/internal/oereport"
+	"github.com/claviger/claviger/internal/paste"
 )
 
 var now = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)

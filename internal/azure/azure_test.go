@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // vm is a simulated Azure VM: its attestation key, and the paravisor's reports on SEV-SNP and on TDX.

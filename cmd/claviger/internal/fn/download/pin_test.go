@@ -15,7 +15,7 @@ import (
 // The pin must list the current hashes of the files in deploy/python. The test does not build the interpreter, because the result also
 // depends on Debian's compiler. deploy/downloads checks that result.
 func TestPinIsOfTheseSources(t *testing.T) {
-	root, lines := os.DirFS("../../.."), []string{Pinned().String() + "  " + python.File}
+	root, lines := os.DirFS("../../../../.."), []string{Pinned().String() + "  " + python.File}
 	err := fs.WalkDir(root, "deploy/python", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || strings.Contains(name, "__pycache__") {
 			return err

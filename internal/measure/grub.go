@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/attest/measure/grub"
+	"github.com/claviger/claviger/internal/measure/grub"
 )
 
 // GRUBBoot describes a machine whose firmware boots GRUB from a disk, either directly or through shim.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/attest/azure"
+	"github.com/claviger/claviger/internal/azure"
 )
 
 // tdxReport is a paravisor's report on TDX with this JSON.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // Quote returns the quote in a file. The file may hold it as binary, as hexadecimal digits or in Base64, alone or in an

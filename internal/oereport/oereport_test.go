@@ -6,7 +6,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/claviger/claviger/attest/oereport"
+	"github.com/claviger/claviger/internal/oereport"
 )
 
 // fakeQuote returns placeholder bytes that begin like a version 3 quote. This package does not parse quotes.
