@@ -10,7 +10,7 @@ import (
 )
 
 // departuresView returns a view with leave-on-stop on. Each letter is a node: a healthy voter, one that has left, crashed
-// or is stuck, one that is joining, or one whose store has failed.
+// or is stuck, one that is joining, one whose store has failed, or a voter whose disk is full (d).
 func departuresView(nodes string) *View {
 	c := healthyView(len(nodes))
 	c.Level = state.LevelDepartures
@@ -23,6 +23,9 @@ func departuresView(nodes string) *View {
 		c.Health[i].Stuck = kind == 's'
 		if kind == 'f' {
 			c.Health[i].Node.Disk = api.DiskFailed
+		}
+		if kind == 'd' {
+			c.Health[i].Node.Disk = api.DiskFull
 		}
 		if !m.Voter {
 			c.Voters = slices.DeleteFunc(c.Voters, func(id api.ID) bool { return id == m.ServerID })
@@ -48,6 +51,10 @@ func TestMayStopWithDepartures(t *testing.T) {
 		{nodes: "vvvvl", slot: "b", maxDown: 2, want: "even if they lose 1 more node after a clean stop"},
 		{nodes: "vvvvc", slot: "b", maxDown: 2, want: "but lose it if one more node fails"},
 		{nodes: "vvf", slot: "b", maxDown: 1, want: "1 of 2 voters are left, and the cluster needs 2; wait for the disk or the network of c"},
+		{nodes: "vvd", slot: "b", maxDown: 1, want: "1 of 3 voters are left, and the cluster needs 2; wait for the disk or the network of c"},
+		{nodes: "vvd", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
+		{nodes: "ddd", slot: "b", maxDown: 1, want: "yes: b may be stopped. The others"},
+		{nodes: "vdf", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
 		{nodes: "vvf", slot: "c", maxDown: 1, want: "yes: c may be stopped. The others"},
 		{nodes: "vvv", slot: "b", maxDown: 2, want: "yes: b may be stopped. The others"},
 		{nodes: "vvl", slot: "b", maxDown: 1, want: "1 of 2 voters are left, and the cluster needs 2; wait for an answer from c"},

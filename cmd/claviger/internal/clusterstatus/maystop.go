@@ -234,11 +234,19 @@ type otherMembers struct {
 	nonvoters      int      // number of members without a vote
 	joining        []string // do not vote yet
 	silent         []string // do not answer, with or without a vote
-	notReplicating []string // answer, but follow no leader or append no entries
+	notReplicating []string // answer, but follow no leader, or have no disk for further entries
 	behind         []string // have a lag that is too large or unknown
 }
 
 func (c *View) classifyOthers(slot string) otherMembers {
+	// A voter with a full disk writes into a reserve, which may run out while the quorum depends on it. That does not hold up
+	// the stop of a node that is faulty itself, because several full disks could then never be replaced.
+	stopsHealthyVoter := false
+	for i, m := range c.Members {
+		if h := &c.Health[i]; m.Slot == slot {
+			stopsHealthyVoter = m.Voter && h.Counts() && h.Node.Disk == ""
+		}
+	}
 	var others otherMembers
 	for i, m := range c.Members {
 		if m.Slot == slot {
@@ -249,6 +257,8 @@ func (c *View) classifyOthers(slot string) otherMembers {
 		}
 		switch disk := c.Health[i].Node.Disk; {
 		case disk == api.DiskFailed, disk == api.DiskHangs: // it may have lost its vote for that
+			others.notReplicating = append(others.notReplicating, m.Slot)
+		case disk == api.DiskFull && stopsHealthyVoter:
 			others.notReplicating = append(others.notReplicating, m.Slot)
 		case !m.Voter && !c.HasStopped(m.Slot):
 			others.joining = append(others.joining, m.Slot)

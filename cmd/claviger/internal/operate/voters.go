@@ -28,6 +28,10 @@ func isHealthyVoter(view *clusterstatus.View, slot string) bool {
 	return counts && memberOf(view, slot).Voter
 }
 
+func hasFullDisk(view *clusterstatus.View, slot string) bool {
+	return slices.ContainsFunc(view.Health, func(h clusterstatus.MemberHealth) bool { return h.Slot == slot && h.Node.Disk == api.DiskFull })
+}
+
 // planSurvivors plans to restart the survivors of a recovery. They vote only after a restart, and removals and other restarts
 // need their votes.
 func (p *plan) planSurvivors() {
@@ -47,20 +51,22 @@ func (p *plan) planSurvivors() {
 }
 
 // restartOrder returns the machines, other than survivors, in the order in which to restart them. Nodes that do not vote
-// come first, because no other node may stop before they are back. The rest stay sorted by name, so that after an
-// interrupt the next run begins with the machine whose reboot may be under way.
+// come first, because no other node may stop before they are back. Those with a full disk follow, for the same reason. The rest
+// stay sorted by name, so that after an interrupt the next run begins with the machine whose reboot may be under way.
 func (p *plan) restartOrder() []*machine {
-	var first, later []*machine
+	var first, full, later []*machine
 	for _, m := range p.machines {
 		switch {
 		case m.isSurvivor(p.view): // planSurvivors restarts it
 		case !m.Functions && !isHealthyVoter(p.view, m.Name):
 			first = append(first, m)
+		case !m.Functions && hasFullDisk(p.view, m.Name):
+			full = append(full, m)
 		default:
 			later = append(later, m)
 		}
 	}
-	return slices.Concat(first, later)
+	return slices.Concat(first, full, later)
 }
 
 // checkSurvivorMayStop is used for a survivor instead of 'may-stop', which would wait forever for the votes of survivors.

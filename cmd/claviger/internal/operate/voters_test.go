@@ -121,6 +121,16 @@ func TestNodeWithoutAVoteIsNotCountedAndRestartsFirst(t *testing.T) {
 	}
 }
 
+// 'may-stop' would refuse any other order.
+func TestNodeWithAFullDiskRestartsBeforeHealthyOnes(t *testing.T) {
+	p := planOfThree()
+	p.view.Health[1].Node.Disk = api.DiskFull
+	p.view.Members[2].Voter = false
+	if order, want := fmt.Sprint(p.restartOrder()), "[node c node b node a]"; order != want {
+		t.Errorf("restarts %s, want %s", order, want)
+	}
+}
+
 func TestSurvivorStopsOnlyIfTheNewEpochCanAdmitIt(t *testing.T) {
 	view := planOfThree().view
 	if checkSurvivorMayStop(view) == nil {
