@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -233,6 +234,39 @@ func TestStopBesideTwoStalledDisksOfFive(t *testing.T) {
 		s.breakDisk(nodes[1], diskStalls)
 		s.breakDisk(nodes[2], diskStalls)
 		s.stopAtOnce(nodes[0])
+		s.expectService(s.key, 3)
+	})
+}
+
+// Otherwise the leader's host could cut a healthy voter off, and take its vote at the next stop.
+func TestWitnessConfirmsOnlyABrokenDisk(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []diskFault{diskFails, diskStalls} {
+		inFakeTime(t, func(t *testing.T) {
+			s := newDiskSite(t, 3)
+			nodes := s.leaderFirst()
+			subject, witness := nodes[1], nodes[2]
+			if err := witness.demotions.witnessSilence(t.Context(), subject.ServerID()); !errors.Is(err, errMayBeRunning) {
+				t.Errorf("a healthy voter: got %v, want %v", err, errMayBeRunning)
+			}
+			s.breakDisk(subject, fault)
+			s.writeEntry()
+			time.Sleep(2 * failureNoticeTime)
+			if err := witness.demotions.witnessSilence(t.Context(), subject.ServerID()); err != nil {
+				t.Errorf("a voter whose disk %s: %v", fault, err)
+			}
+		})
+	}
+}
+
+func TestFailedStoreKeepsItsVoteWithoutTheSetting(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newDiskSite(t, 3)
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.LeaveOnStop{Enabled: false})
+		s.breakDisk(s.leaderFirst()[1], diskFails)
+		s.writeEntry()
+		time.Sleep(leaveTimeout)
 		s.expectService(s.key, 3)
 	})
 }
