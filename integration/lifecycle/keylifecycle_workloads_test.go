@@ -61,6 +61,7 @@ var workloadKinds = []workloadKind{
 
 // withoutColumn lists the other code that handles keys, each with the reason why it needs no column in the tables.
 var withoutColumn = map[string]string{
+	"cmd/claviger/internal/connect":                    "it has the flags of a key request, and keeps no data",
 	"cmd/internal/fnd":                                 "it starts enclave/functions",
 	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
 	"cmd/internal/agent":                               "it keeps no data; vault.TestKeyLifecycle has its rotation, retirement and recoveries",

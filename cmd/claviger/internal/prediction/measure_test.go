@@ -22,7 +22,7 @@ import (
 
 // recordedFile returns the path of a file in the test data of package internal/measure.
 func recordedFile(name string) string {
-	return filepath.Join("..", "..", "..", "..", "attest", "measure", "testdata", name)
+	return filepath.Join("..", "..", "..", "..", "internal", "measure", "testdata", name)
 }
 
 // measureCommand returns 'claviger measure' without its help texts.
