@@ -4,8 +4,7 @@
 // results. A [Host] is the runtime inside the enclave, and the daemon claviger-fn is built on it. "The untrusted host"
 // means the machine outside the enclave, and anybody who controls it.
 //
-// Programs that only call or deploy functions import [client], which links no engine. This package has aliases of the same
-// types for older programs.
+// Programs that only call or deploy functions import [client], which links no engine.
 //
 // # Projects
 //

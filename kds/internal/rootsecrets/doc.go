@@ -2,6 +2,6 @@
 // separate from package kds so that it can be audited alone. It does no I/O, and decides nothing about who gets a key.
 //
 // Package kds re-exports the types and most functions. So every exported method and field of [Secrets], [Share] and [ShareRecipient]
-// is part of the released API. [Root], [DerivationRoot] and [DeriveOpening] are only for the service, which is why they are functions
+// is visible to its importers. [Root], [DerivationRoot] and [DeriveOpening] are only for the service, which is why they are functions
 // and not methods. See "Derivation" and "Recovery shares" in kds/DESIGN.md.
 package rootsecrets
