@@ -52,7 +52,7 @@ claviger sim quote --machine laptop --image orders --image-version 1 --signer ac
 claviger policy new acme/orders --approver alice.pub --approver bob.pub --threshold 2 --signer --from-quote quote.bin >orders.yaml
 claviger policy propose orders.yaml --key alice
 claviger key derive --machine laptop --image orders --image-version 1 --signer acme --prod 3 --svn 1 --name db --purpose aes-256 \
-	--constraint "$(claviger policy show acme/orders --constraint)"
+	--policy "$(claviger policy show acme/orders --constraint)"
 claviger key derive --machine laptop --image other --name db --purpose aes-256 --policy "$(claviger policy show acme/orders --constraint)" && exit 1
 sed 's/min_svn: 1/min_svn: 2/' orders.yaml >raised.yaml
 claviger policy propose raised.yaml --key alice

@@ -201,7 +201,7 @@ func flagError(cmd *cobra.Command, err error) error {
 		}
 	}
 	if current := currentName(cmd.Flags(), unknown.GetSpecifiedName()); current != "" {
-		return fmt.Errorf("--%s was renamed: write --%s instead", unknown.GetSpecifiedName(), current)
+		return fmt.Errorf("--%s was renamed, so write --%s instead", unknown.GetSpecifiedName(), current)
 	}
 	var names []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
