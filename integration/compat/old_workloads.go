@@ -26,7 +26,7 @@ type oldWorkloadStep struct {
 	run  func(*oldWorkload) error
 }
 
-// Between them, the steps need each answer in the files old_workloads.go of the key node.
+// The steps depend on the answers in the key node's files old_workloads.go.
 var oldWorkloadCases = []oldWorkloadCase{
 	{"9879491", "file", []oldWorkloadStep{ // 0.1.0
 		{"obtains its keys", (*oldWorkload).obtainKeys},
@@ -34,11 +34,11 @@ var oldWorkloadCases = []oldWorkloadCase{
 	}},
 	{"abbeeaa", "snapshot", []oldWorkloadStep{ // 0.8.0
 		{"obtains its keys", (*oldWorkload).obtainKeys},
-		{"keeps a version from retirement without writing a hold", (*oldWorkload).blockRetirement},
 		{"reads a policy with later statements, and understands a later refusal", (*oldWorkload).serveBesideDisabledVersion},
 	}},
 	{"55ffa48", "disabled", []oldWorkloadStep{ // 0.9.0
 		{"obtains its keys", (*oldWorkload).obtainKeys},
+		{"keeps a version from retirement without writing a hold", (*oldWorkload).blockRetirement},
 		{"hands a key over to a policy", (*oldWorkload).handOverKey},
 	}},
 }
@@ -140,7 +140,7 @@ func (w *oldWorkload) constraintOf(image ...string) (string, error) {
 	return build.Constraint, err
 }
 
-// blockRetirement lets the old workload use a new version of a new policy. Only the node can record that.
+// blockRetirement lets the old workload use a key of a new policy. Only the node can record the name of that key.
 func (w *oldWorkload) blockRetirement() error {
 	const name = "acme/without-holds"
 	file, err := w.newPolicy(filepath.Base(name), "--image", "orders")
@@ -166,9 +166,9 @@ func (w *oldWorkload) blockRetirement() error {
 	if err := w.claviger(&inventory, signed([]string{"key", "inventory", name}, "alice")...); err != nil {
 		return err
 	}
-	held := object{"versions": []any{object{"counter": 1.0, "holders": []any{object{"kind": "build"}}}}}
+	held := object{"versions": []any{object{"counter": 1.0, "holders": []any{object{"kind": "named", "name": "db"}}}}}
 	if !within(held, inventory) {
-		return fmt.Errorf("no build holds the first version: %.400s", asJSON(inventory))
+		return fmt.Errorf("the key's name does not hold the first version: %.400s", asJSON(inventory))
 	}
 	return w.refused(signed([]string{"key", "retire", name, "--key-version", "1"}, "alice", "bob")...)
 }

@@ -36,10 +36,10 @@ func TestSiteUpdate(t *testing.T) {
 	})
 }
 
-// TestSiteUpdateFromTheRelease updates nodes and hosts of release 0.6.0 to this tree.
+// TestSiteUpdateFromTheRelease updates nodes and hosts of the previous release to this tree.
 func TestSiteUpdateFromTheRelease(t *testing.T) {
 	testtier.Long(t)
-	programs := repo.BuildRelease(t, release060, "claviger-fn-sim", "clavigerd-sim")
+	programs := repo.BuildRelease(t, repo.PreviousRelease(t), "claviger-fn-sim", "clavigerd-sim")
 	old := programs[0]
 	t.Run("nodes", func(t *testing.T) { testNodeUpdate(t, programs[1]) })
 	t.Run("side by side on one database", func(t *testing.T) { testRollingHostUpdate(t, old) })
@@ -187,12 +187,6 @@ func testRollingHostUpdate(t *testing.T, oldProgram string) {
 	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
 }
 
-// Commits of releases.
-const (
-	filesRelease = "96f6fc3250aac82a7c5202774d123157ae952e02" // its function host keeps projects in files only
-	release060   = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
-)
-
 // testNodeUpdate replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
 func testNodeUpdate(t *testing.T, oldNode string) {
 	w := testcluster.New(t)
@@ -238,7 +232,7 @@ func testNodeUpdate(t *testing.T, oldNode string) {
 // testUpdateFromFiles replaces an earlier release's host, which uses files, with a current one that has a database. The new host migrates the
 // projects while it serves. A second host must then serve them too, and the earlier release must refuse a copy of the old files.
 func testUpdateFromFiles(t *testing.T) {
-	old := repo.BuildRelease(t, filesRelease, "claviger-fn-sim")[0]
+	old := repo.BuildRelease(t, repo.PreviousRelease(t), "claviger-fn-sim")[0]
 	s := startDaemonSite(t)
 	s.bindToPolicy("1", "2")
 	database := s.store

@@ -402,3 +402,11 @@ func roleOf(args []string) string {
 	}
 	return admin
 }
+
+// policyFlag returns the flag with which 'key public' and 'app call' of the running release take a key's constraint.
+func (env *lifecycleEnv) policyFlag() string {
+	if env.release == "-"+releaseWithoutHolds[:7] {
+		return "--constraint"
+	}
+	return "--policy"
+}

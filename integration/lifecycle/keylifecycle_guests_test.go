@@ -360,7 +360,7 @@ func (u inboxDriver) writeEntry(number int, text string) error {
 
 // encryptEntries writes entries as a sender does. It needs no enclave.
 func (u inboxDriver) encryptEntries(first int, texts []string, version ...string) error {
-	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, "--policy", u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
+	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, u.workload.env.policyFlag(), u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
 	if err != nil {
 		return err
 	}

@@ -191,7 +191,7 @@ func (a *appDriver) setUp() error { return a.startWorkload() }
 
 func (a *appDriver) sendMessage(topic, text string) (string, error) {
 	out, err := a.runClient("--resume", "app", "call", a.name, topic, text, "--url", "http://"+a.listen, "--as", a.workload.id+".sender",
-		"--policy", a.workload.keyConstraint(a.workload.env.kind, a.name))
+		a.workload.env.policyFlag(), a.workload.keyConstraint(a.workload.env.kind, a.name))
 	if strings.HasPrefix(out, "error: ") {
 		return "", errors.New(out)
 	}

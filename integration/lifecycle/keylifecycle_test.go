@@ -378,16 +378,15 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 		written += len(w.entries)
 	}
 
-	// Update the nodes and the workloads to the current code.
+	// Update the nodes through the previous release, as UPGRADING.md says, and then the workloads.
+	previous := repo.PreviousRelease(t)
+	repo.BuildRelease(t, previous, "claviger", "clavigerd-sim")
+	env.release = "-" + previous[:7]
+	env.restartNodes(false)
+	env.awaitFeatureLevel(api.ServingLevel)
 	env.release = ""
 	env.restartNodes(false)
-	env.requireNoError(keepTrying(func() error {
-		// The cluster's level, not a member's.
-		if status := env.mustRunClaviger("cluster", "status"); !regexp.MustCompile(fmt.Sprintf(`root generation \d+, feature level %d\b`, state.KnownLevel())).MatchString(status) {
-			return fmt.Errorf("the feature level has not risen: %s", status)
-		}
-		return nil
-	}))
+	env.awaitFeatureLevel(state.KnownLevel())
 	env.updateKernel(false)
 	env.forEachWorkload(func(w *workload) error {
 		if p, ok := w.workloadDriver.(interface{ migrateOldKeys(string) error }); ok && w.tenant != afterRecovery {
@@ -417,6 +416,17 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 		return errors.Join(w.restartWith(syscall.SIGTERM), w.addEntry("after the retirement"), w.verifyEntries())
 	})
 	env.requireNoError(late.verifyEntries())
+}
+
+// awaitFeatureLevel waits for the cluster's level, which rises after that of its last member.
+func (env *lifecycleEnv) awaitFeatureLevel(level uint64) {
+	risen := regexp.MustCompile(fmt.Sprintf(`root generation \d+, feature level %d\b`, level))
+	env.requireNoError(keepTrying(func() error {
+		if status := env.mustRunClaviger("cluster", "status"); !risen.MatchString(status) {
+			return fmt.Errorf("the feature level has not risen to %d: %s", level, status)
+		}
+		return nil
+	}))
 }
 
 // secondProject restarts a function host, and deploys another project there.

@@ -25,7 +25,7 @@ import (
 //
 //	go test ./integration/lifecycle -run - -bench UpdateBetweenRegions -benchtime 1x -v -timeout 30m
 func BenchmarkUpdateBetweenRegions(b *testing.B) {
-	for _, released := range []string{"abbeeaa2", "55ffa48b"} {
+	for _, released := range []string{repo.PreviousRelease(b)[:8]} {
 		b.Run(released, func(b *testing.B) {
 			repo.BuildRelease(b, released, "clavigerd-sim", "claviger", "claviger-archive")
 			old := "-" + released[:7]

@@ -2,10 +2,18 @@ package repo
 
 import (
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/internal/testing/harness"
 )
+
+// PreviousRelease returns the commit of the newest release that the compatibility suite has recorded.
+func PreviousRelease(t testing.TB) string {
+	t.Helper()
+	words := strings.Fields(ReadFile(t, "integration/compat/data/releases.txt"))
+	return words[len(words)-1]
+}
 
 // BuildRelease builds commands of an earlier commit, and returns their names for harness.Command.
 func BuildRelease(t testing.TB, released string, programs ...string) (names []string) {
@@ -20,7 +28,7 @@ func ExtractRelease(t testing.TB, released string) string {
 		t.Skipf("SKIPPED: this checkout has no commit %.7s: fetch the whole history", released)
 	}
 	dir := t.TempDir()
-	extract := exec.Command("sh", "-c", `git archive "$0" | tar -x -C "$1"`, released, dir)
+	extract := exec.Command("sh", "-c", `git archive "$0" -- ':!integration/compat/data' | tar -x -C "$1"`, released, dir)
 	extract.Dir = harness.Checkout()
 	if out, err := extract.CombinedOutput(); err != nil {
 		t.Fatalf("extract commit %.7s: %v\n%s", released, err, out)
