@@ -218,7 +218,8 @@ func (b *boot) stepAdmission() (string, error) {
 		}
 		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // only one slot at a time may lack its voter
 			if old.ID == b.id {
-				if b.TransferLeadership(w.stepContext()) != nil {
+				// Like a key node, the leader yields only if the cluster can do without its vote.
+				if b.checkNewQuorum(w.stepContext(), opRemove, old.ID) != nil || b.TransferLeadership(w.stepContext()) != nil {
 					continue // as for a refused removal
 				}
 				return "leaves its own removal to another leader", nil

@@ -192,6 +192,32 @@ func TestSupersededLeaderDoesNotRemoveItself(t *testing.T) {
 	})
 }
 
+// Both running voters are superseded, and the third has crashed. They must not keep passing the leadership to each other, or the
+// third slot would never get its voter back.
+func TestTwoSupersededVotersAdmitTheThirdSlot(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.startNodes("a", "b", "c")
+		nodes := s.leaderFirst()
+		successors := []*Node{s.halfAdmittedBoot(nodes[1].slot, nodes[0]), s.halfAdmittedBoot(nodes[2].slot, nodes[0])}
+		nodes[0].Close()
+		var boots []*runningNode
+		for _, n := range successors {
+			boots = append(boots, s.runNode(n))
+		}
+		third := nodes[0].slot
+		boots = append(boots, s.runNewNode(s.nodeConfig(third, s.launchEnclave("machine-"+third, nodeImage))))
+		waitUntil(t, "the three new boots vote", func() bool {
+			members := boots[0].replica.members()
+			lacksVote := func(b *runningNode) bool {
+				return !slices.ContainsFunc(members, func(m raftstore.Member) bool { return m.ID == b.ServerID() && m.Voter })
+			}
+			return !slices.ContainsFunc(boots, lacksVote)
+		})
+	})
+}
+
 // The host impersonates a peer, and sends the refusal that would make a superseded boot exit. The node does not accept it.
 func TestForgedRemovalIsIgnored(t *testing.T) {
 	t.Parallel()
