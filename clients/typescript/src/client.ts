@@ -71,8 +71,8 @@ const revisionHeader = 'Claviger-Revision';
 const clientRevision = 12;
 const oldestRuntime = 11;
 
-/** The revision that added CallField.SkipConfirmation. */
-const revisionWithoutConfirmation = 12;
+/** The last revision in which CallField.Registered also makes the runtime read the register; see wire.ConfirmingRevision. */
+const confirmingRevision = 11;
 
 /** The CBOR keys of wire.CallMessage. */
 const enum CallField {
@@ -88,7 +88,6 @@ const enum CallField {
 	Result = 10,
 	Seen = 11,
 	Registered = 12,
-	SkipConfirmation = 13,
 }
 
 /** The CBOR keys of wire.ReplyMessage. */
@@ -111,8 +110,8 @@ const enum LogField {
 
 type Message = Map<number, Value>;
 
-/** The session and revision of the runtime, as the host reports them. */
-interface RuntimeInfo { session: Bytes; revision: number }
+/** The session of the runtime, as the host reports it. */
+interface RuntimeInfo { session: Bytes }
 
 /** A call, the start of an asynchronous call, or a request for the result of an asynchronous call. */
 interface Call {
@@ -286,14 +285,14 @@ export class Client {
 		}
 	}
 
-	#encodeCall({ session, revision }: RuntimeInfo, call: Call, marks: string[]): Bytes {
+	#encodeCall({ session }: RuntimeInfo, call: Call, marks: string[]): Bytes {
 		const { deployment, key, registered } = this.#options;
 		const { data, continues = [], logs } = deployment;
 		const message = new Map<number, Value>([
 			[CallField.Session, session],
 			[CallField.Invocation, call.invocation],
 			[CallField.Args, call.args],
-			[CallField.Reader, clientRevision],
+			[CallField.Reader, registered === true ? confirmingRevision : clientRevision],
 		]);
 		if (data !== undefined && data !== 'project') {
 			message.set(CallField.Promise, data);
@@ -306,7 +305,6 @@ export class Client {
 		if (marks.length > 0) message.set(CallField.Seen, marks.map(fromBase64));
 		const needsRegister = data !== 'none'; // the runtime enforces that promise
 		if (registered === true || needsRegister) message.set(CallField.Registered, true);
-		if (registered !== true && needsRegister && revision >= revisionWithoutConfirmation) message.set(CallField.SkipConfirmation, true);
 		return encode(message);
 	}
 
@@ -360,7 +358,7 @@ export class Client {
 			if (revision < oldestRuntime) {
 				throw new HostError('runtime_outdated', 'the function host is too old; ask its operator to upgrade it to 0.14.0', response.status);
 			}
-			return { session, revision };
+			return { session };
 		};
 		const isExpired = performance.now() - this.#runtimeInfoFetchedAt > sessionMaxAgeMs;
 		if (this.#runtimeInfo === undefined || isExpired) {

@@ -40,7 +40,6 @@ func sealCall(t Target, function string, m wire.CallMessage, runtimeRevision uin
 	}
 
 	m = t.withRequirements(m)
-	m.Reader = wire.Speaks
 	body, err := wire.EncodeRequest(m, runtimeRevision)
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: encoding the call: %w", err)

@@ -51,7 +51,10 @@ func (t *Target) withRequirements(m wire.CallMessage) wire.CallMessage {
 	m.TellOwner = t.TellOwner
 	needsRegister := t.Promise != DataNone && !t.NoFreshnessUnsafe // the runtime enforces the promise
 	m.Registered = t.Registered || needsRegister
-	m.SkipConfirmation = needsRegister && !t.Registered
+	m.Reader = wire.Speaks
+	if t.Registered {
+		m.Reader = wire.ConfirmingRevision
+	}
 	return m
 }
 

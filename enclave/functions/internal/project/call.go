@@ -210,7 +210,7 @@ func (c *call) checkRegister(ctx context.Context) *wire.CallError {
 	if !store.hasRegister {
 		return wire.Refuse(wire.CodePromise, "this host keeps the project without a rollback register, so it could roll the data back")
 	}
-	if c.SkipConfirmation {
+	if !c.WantsConfirmation() {
 		return nil
 	}
 	switch err := store.Confirm(ctx); {

@@ -46,10 +46,8 @@ type CallMessage struct {
 	Result []byte `cbor:"10,keyasint,omitempty" since:"4"`
 	// Seen holds the state tokens (see State in ReplyMessage) of the newest states that the caller has seen.
 	Seen [][]byte `cbor:"11,keyasint,omitempty" since:"6"`
-	// Registered requires the project's store to have a rollback register. The runtime also asks the cluster to confirm that the
-	// register holds the store's current state, unless SkipConfirmation is set.
-	Registered       bool `cbor:"12,keyasint,omitempty" since:"6"`
-	SkipConfirmation bool `cbor:"13,keyasint,omitempty" since:"12,hint"`
+	// Registered requires the project's store to have a rollback register. See also WantsConfirmation.
+	Registered bool `cbor:"12,keyasint,omitempty" since:"6"`
 }
 
 // DeployMessage is the plaintext of an encrypted deployment.
