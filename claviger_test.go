@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/blobs"
 )
 
 const (

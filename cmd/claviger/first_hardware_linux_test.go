@@ -92,7 +92,7 @@ func openFakeVM(original platform.Options) (*platform.Place, error) {
 // writeOverlay makes the sealing program use the fake VM. A released program has no setting for that.
 func (u *hardwareUser) writeOverlay() {
 	u.t.Helper()
-	const name = "internal/startup/startup.go"
+	const name = "internal/workload/startup/startup.go"
 	source := clitest.Read(u.t, harness.Checkout(name))
 	for old, changed := range map[string]string{
 		"if manifest.Root.Simulated": "if !manifest.Root.Simulated",
@@ -106,7 +106,7 @@ func (u *hardwareUser) writeOverlay() {
 	u.writeFile("startup.go", source)
 	u.writeFile("fakevm.go", fakeVMStartup)
 	u.writeFile("overlay.json", fmt.Sprintf(`{"Replace": {%q: %q, %q: %q}}`,
-		u.pathOf("claviger/"+name), u.pathOf("startup.go"), u.pathOf("claviger/internal/startup/fakevm.go"), u.pathOf("fakevm.go")))
+		u.pathOf("claviger/"+name), u.pathOf("startup.go"), u.pathOf("claviger/internal/workload/startup/fakevm.go"), u.pathOf("fakevm.go")))
 	u.env = append(u.env, "FAKE_PLATFORM="+u.place, "FAKE_MACHINE="+u.machine, "FAKE_VENDORS="+u.vendors)
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/tcp"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // addAdminRoutes adds the routes for backups and store migration to a handler. Only people who can read the data directory may use

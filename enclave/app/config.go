@@ -13,9 +13,9 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/workload/holder"
+	"github.com/claviger/claviger/internal/workload/startup"
 	"github.com/claviger/claviger/policy"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/await"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // This file connects an app to a database, in which several of its instances can share the maps.

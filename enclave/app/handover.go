@@ -9,11 +9,11 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/lifecycle/admission"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/admission"
+	"github.com/claviger/claviger/internal/workload/holder"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/enclave/webhost"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 var errCannotList = errors.New("app: Config.Table cannot list its stores, because it does not implement persist.Snapshotter")

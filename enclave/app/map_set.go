@@ -10,9 +10,9 @@ import (
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/holder"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // mapSet holds the persistent maps of an app, in files or in a database. It opens each map once, and keeps it open until the app ends.

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 
-	"github.com/claviger/claviger/internal/lifecycle/outage"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload/outage"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 

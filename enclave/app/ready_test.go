@@ -14,7 +14,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/lifecycle/outage"
+	"github.com/claviger/claviger/internal/workload/outage"
 )
 
 // faultyTable has one fault at a time.

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/await"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 func (a *App) newRotation() *stores.Rotation {

@@ -18,11 +18,11 @@ import (
 
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/interrupt"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/logqueue"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/workload/startup"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // Main runs an app until the process is asked to end. The process then exits with code 0. After an error, Main logs the reason and exits

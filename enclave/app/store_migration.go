@@ -8,8 +8,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // storeMigration migrates maps from files into the database. A closed map migrates before it is opened. 'claviger store move' also migrates

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/holder"
 )
 
 // The store of a map is called APP-MAP. Names of apps may contain a dash, too. So the map "orders" of "shop" and the app "shop-orders" would

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/await"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // awaitEnabled returns the result of get. If get needs a disabled key version while the app is starting, an error would end the app.

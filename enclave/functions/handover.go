@@ -15,9 +15,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // HeirRegister is the name of the register in which operators name the policy that inherits the projects of a single build.

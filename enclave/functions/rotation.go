@@ -5,9 +5,9 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // tableHolder is the name under which approvers see a Table's projects in the cluster's list of key consumers (holders). One

@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 )
 
 // The handover runs again at each start, with a key source that has not contacted the cluster yet. That must work after version 1

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 )
 
 // countedKeys records the projects' stores whose keys a host requests.

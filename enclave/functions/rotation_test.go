@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -169,7 +169,7 @@ func newRollbackError(v *version, regVersion uint64) error {
 }
 
 // StoreIsNewer reports whether the store is ahead of its register by more than the one version that may be pending; see
-// versionAhead. Package internal/lifecycle/stores detects this method with errors.As.
+// versionAhead. Package internal/workload/stores detects this method with errors.As.
 func (e *rollbackError) StoreIsNewer() bool { return e.version > e.register+1 }
 
 func (e *rollbackError) Error() string {

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/enclave/internal/stream"
-	"github.com/claviger/claviger/internal/lifecycle/blobkey"
+	"github.com/claviger/claviger/internal/workload/blobkey"
 )
 
 // errKeyDropped means that the cache has destroyed a key just after lending it. The caller asks the cache again.

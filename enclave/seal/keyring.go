@@ -8,8 +8,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keyedlock"
-	"github.com/claviger/claviger/internal/lifecycle/blobkey"
-	"github.com/claviger/claviger/internal/lifecycle/keyroot"
+	"github.com/claviger/claviger/internal/workload/blobkey"
+	"github.com/claviger/claviger/internal/workload/keyroot"
 	"github.com/claviger/claviger/kds/api"
 )
 

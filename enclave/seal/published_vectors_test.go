@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/blobkey"
 	"github.com/claviger/claviger/internal/testing/formatvectors"
+	"github.com/claviger/claviger/internal/workload/blobkey"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/policy"

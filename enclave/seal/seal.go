@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/internal/stream"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/blobkey"
+	"github.com/claviger/claviger/internal/workload/blobkey"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )

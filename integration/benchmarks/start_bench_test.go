@@ -22,9 +22,9 @@ import (
 	"github.com/claviger/claviger/integration/internal/benchtest"
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/integration/internal/vaulttest"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/workload/holder"
 )
 
 const startsPerRound = 192

@@ -57,7 +57,7 @@ func (w *workstation) copyCheckout(folder string) {
 // setting for that. With the change, it takes its usual path for hardware, but under the simulated root.
 func (w *workstation) writeOverlay() {
 	w.t.Helper()
-	const name = "internal/startup/startup.go"
+	const name = "internal/workload/startup/startup.go"
 	point, err := w.world.Root().Key.Bytes()
 	if err != nil {
 		w.t.Fatal(err)

@@ -61,38 +61,38 @@ var workloadKinds = []workloadKind{
 
 // withoutColumn lists the other code that handles keys, each with the reason why it needs no column in the tables.
 var withoutColumn = map[string]string{
-	"cmd/claviger/internal/connect":                    "it has the flags of a key request, and keeps no data",
-	"cmd/internal/fnd":                                 "it starts enclave/functions",
-	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
-	"cmd/internal/agent":                               "it keeps no data; vault.TestKeyLifecycle has its rotation, retirement and recoveries",
-	"cmd/internal/agent/sealapi":                       "it serves internal/sealing, which has a column",
-	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
-	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
-	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",
-	"cmd/internal/guest.ContainerLogsCommand":          "it keeps no data, and gets its certificate from the agent",
-	"cmd/internal/simsite":                             "the demo keeps no data",
-	"cmd/internal/luks":                                "it is the header of a disk",
-	"kds":                                              "it is the cluster",
-	"kds/httpapi":                                      "it is the cluster",
-	"kds/node":                                         "it is the cluster",
-	"enclave/functions/internal/catalog":               "it is a part of enclave/functions",
-	"enclave/functions/internal/keyring":               "it is a part of enclave/functions",
-	"enclave/functions/internal/project":               "it is a part of enclave/functions",
-	"enclave/app/apptest":                              "it runs apps in their tests",
-	"cmd/claviger/internal/store":                      "it only reads the stores of apps and hosts",
-	"cmd/claviger/internal/admin":                      "it only prints the versions that workloads report",
-	"cmd/claviger/internal/repair":                     "it only prints the versions that workloads report",
-	"cmd/claviger/internal/gate":                       "it only asks whether a recovery has lost entries",
-	"internal/lifecycle/holder":                        "it takes only the constraint of an image from enclave/seal",
-	"enclave/seal":                                     "the app's columns seal blobs",
-	"internal/lifecycle/workloadkeys":                  "the workloads get their keys through it",
-	"internal/lifecycle/workloadkeys/workloadkeystest": "it is a fake for tests",
-	"internal/lifecycle/keyroot":                       "it is a part of disks and enclave/seal",
-	"internal/lifecycle/stores":                        "it is the stores of apps and function hosts",
-	".":                                                "internal/sealing implements it",
-	"internal/lifecycle/blobs":                         "it is a part of internal/sealing and enclave/app",
-	"internal/lifecycle/admission":                     "it only explains refusals",
-	"kds/client":                                       "the workloads get their keys through it",
+	"cmd/claviger/internal/connect":                   "it has the flags of a key request, and keeps no data",
+	"cmd/internal/fnd":                                "it starts enclave/functions",
+	"cmd/internal/guest.RunKeyCommand":                "it moves the keys of run and credentials, in their retirement",
+	"cmd/internal/agent":                              "it keeps no data; vault.TestKeyLifecycle has its rotation, retirement and recoveries",
+	"cmd/internal/agent/sealapi":                      "it serves internal/sealing, which has a column",
+	"cmd/internal/agent/agenttest":                    "it runs agents in tests",
+	"cmd/internal/guest.AgentCommand":                 "it starts cmd/internal/agent",
+	"cmd/internal/guest.ContainerCommand":             "it gets its secrets from the credentials service, and keeps volumes on the disk",
+	"cmd/internal/guest.ContainerLogsCommand":         "it keeps no data, and gets its certificate from the agent",
+	"cmd/internal/simsite":                            "the demo keeps no data",
+	"cmd/internal/luks":                               "it is the header of a disk",
+	"kds":                                             "it is the cluster",
+	"kds/httpapi":                                     "it is the cluster",
+	"kds/node":                                        "it is the cluster",
+	"enclave/functions/internal/catalog":              "it is a part of enclave/functions",
+	"enclave/functions/internal/keyring":              "it is a part of enclave/functions",
+	"enclave/functions/internal/project":              "it is a part of enclave/functions",
+	"enclave/app/apptest":                             "it runs apps in their tests",
+	"cmd/claviger/internal/store":                     "it only reads the stores of apps and hosts",
+	"cmd/claviger/internal/admin":                     "it only prints the versions that workloads report",
+	"cmd/claviger/internal/repair":                    "it only prints the versions that workloads report",
+	"cmd/claviger/internal/gate":                      "it only asks whether a recovery has lost entries",
+	"internal/workload/holder":                        "it takes only the constraint of an image from enclave/seal",
+	"enclave/seal":                                    "the app's columns seal blobs",
+	"internal/workload/workloadkeys":                  "the workloads get their keys through it",
+	"internal/workload/workloadkeys/workloadkeystest": "it is a fake for tests",
+	"internal/workload/keyroot":                       "it is a part of disks and enclave/seal",
+	"internal/workload/stores":                        "it is the stores of apps and function hosts",
+	".":                                               "internal/sealing implements it",
+	"internal/workload/blobs":                         "it is a part of internal/sealing and enclave/app",
+	"internal/workload/admission":                     "it only explains refusals",
+	"kds/client":                                      "the workloads get their keys through it",
 }
 
 // workload is one running workload: its driver, and the entries that it must have.
@@ -202,7 +202,7 @@ func findKeyConsumers(t *testing.T) []string {
 	}
 	found := map[string]bool{}
 	for _, s := range sources {
-		if slices.Contains(s.Imports, repo.Module+"/internal/lifecycle/workloadkeys") || slices.Contains(s.Imports, repo.Module+"/enclave/seal") {
+		if slices.Contains(s.Imports, repo.Module+"/internal/workload/workloadkeys") || slices.Contains(s.Imports, repo.Module+"/enclave/seal") {
 			found[s.Path] = true
 		}
 		inspectPackage(t, s.Path, func(n ast.Node) {

@@ -154,41 +154,41 @@ var importTable = map[string]rule{
 	"cmd/internal/guest/gramine":    {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
 	"internal/platform/addressbook": {may: []string{"kds/api"}},
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api", "policy"}},
-	"internal/lifecycle/outage":     {may: []string{"kds/api", "kds/client", "internal/readiness", "internal/refusal"}},
-	"internal/lifecycle/holder": {may: []string{
+	"internal/workload/outage":      {may: []string{"kds/api", "kds/client", "internal/readiness", "internal/refusal"}},
+	"internal/workload/holder": {may: []string{
 		"attest/ratls", "enclave", "enclave/seal", "internal/platform", "internal/platform/addressbook", "internal/refusal",
 		"kds/api", "kds/client", "policy",
 	}},
-	"internal/lifecycle/stores": {may: []string{
-		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/admission",
-		"internal/lifecycle/workloadkeys", "kds/api", "kds/client",
+	"internal/workload/stores": {may: []string{
+		"enclave/persist", "enclave/secret", "internal/backup", "internal/workload/admission",
+		"internal/workload/workloadkeys", "kds/api", "kds/client",
 	}},
-	"internal/lifecycle/admission": {may: []string{
-		"attest", "enclave", "internal/buildmatch", "internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/govern", "policy",
+	"internal/workload/admission": {may: []string{
+		"attest", "enclave", "internal/buildmatch", "internal/workload/workloadkeys", "internal/refusal", "kds/api", "kds/govern", "policy",
 	}},
-	"internal/lifecycle/blobkey": {may: []string{"enclave/secret", "kds/api"}},
-	"internal/lifecycle/blobs": {may: []string{
-		"enclave/seal", "enclave/secret", "internal/lifecycle/blobkey", "internal/lifecycle/keyroot",
-		"internal/lifecycle/workloadkeys", "internal/refusal", "kds/api", "kds/client",
+	"internal/workload/blobkey": {may: []string{"enclave/secret", "kds/api"}},
+	"internal/workload/blobs": {may: []string{
+		"enclave/seal", "enclave/secret", "internal/workload/blobkey", "internal/workload/keyroot",
+		"internal/workload/workloadkeys", "internal/refusal", "kds/api", "kds/client",
 	}},
 
 	".": {may: []string{"enclave/seal", "internal/sealing", "internal/sealing/pinned"}},
 	"internal/sealing": {may: []string{
-		"attest/ratls", "enclave/seal", "enclave/secret", "internal/lifecycle/blobs", "internal/lifecycle/holder",
-		"internal/lifecycle/workloadkeys", "internal/platform", "internal/refusal", "kds/api", "kds/client", "kds/derive",
+		"attest/ratls", "enclave/seal", "enclave/secret", "internal/workload/blobs", "internal/workload/holder",
+		"internal/workload/workloadkeys", "internal/platform", "internal/refusal", "kds/api", "kds/client", "kds/derive",
 	}},
 	"internal/sealing/pinned": {may: []string{
-		"internal/lifecycle/holder", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
-		"internal/sealing", "internal/startup", "kds/client",
+		"internal/workload/holder", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
+		"internal/sealing", "internal/workload/startup", "kds/client",
 	}},
-	"internal/startup": {may: []string{
-		"attest/ratls", "enclave", "internal/lifecycle/admission", "internal/lifecycle/holder", "internal/platform",
+	"internal/workload/startup": {may: []string{
+		"attest/ratls", "enclave", "internal/workload/admission", "internal/workload/holder", "internal/platform",
 		"internal/platform/clusterfile", "internal/vsock", "kds/api", "kds/client", "policy",
 	}, sim: true}, // the build tags ego and nosim leave the simulator out
 
-	"internal/lifecycle/workloadkeys":                  {may: []string{"enclave/secret", "kds/api", "kds/client"}},
-	"internal/lifecycle/workloadkeys/workloadkeystest": {may: []string{"enclave/secret", "internal/lifecycle/workloadkeys", "kds/api"}},
-	"internal/lifecycle/keyroot":                       {may: []string{"enclave/secret", "kds/api"}},
+	"internal/workload/workloadkeys":                  {may: []string{"enclave/secret", "kds/api", "kds/client"}},
+	"internal/workload/workloadkeys/workloadkeystest": {may: []string{"enclave/secret", "internal/workload/workloadkeys", "kds/api"}},
+	"internal/workload/keyroot":                       {may: []string{"enclave/secret", "kds/api"}},
 
 	"attest": {may: []string{
 		"internal/azure", "attest/internal/dcap", "attest/nitro", "attest/pck", "attest/sgx", "attest/snp",
@@ -316,8 +316,8 @@ var importTable = map[string]rule{
 	"enclave/persist/internal/space":     {pure: true},
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal": {may: []string{
-		"attest", "enclave", "enclave/internal/stream", "enclave/secret", "internal/lifecycle/blobkey",
-		"internal/lifecycle/keyroot", "kds/api", "policy",
+		"attest", "enclave", "enclave/internal/stream", "enclave/secret", "internal/workload/blobkey",
+		"internal/workload/keyroot", "kds/api", "policy",
 	}},
 	"enclave/persist/persisttest": {may: []string{"enclave/persist"}},
 	"enclave/functions": {may: []string{
@@ -327,8 +327,8 @@ var importTable = map[string]rule{
 		"enclave/functions/internal/lastdeploy", "enclave/functions/internal/project",
 		"enclave/functions/internal/records", "enclave/functions/internal/site",
 		"enclave/functions/internal/status", "enclave/functions/internal/wire", "enclave/mail",
-		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/stores",
-		"internal/lifecycle/workloadkeys", "kds/api",
+		"enclave/persist", "enclave/secret", "internal/backup", "internal/workload/stores",
+		"internal/workload/workloadkeys", "kds/api",
 	}},
 	"enclave/functions/engine": {may: []string{
 		"enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule",
@@ -361,18 +361,18 @@ var importTable = map[string]rule{
 	"enclave/functions/internal/callers":   {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/catalog": {may: []string{
 		"enclave/functions/internal/keyring", "enclave/functions/internal/records",
-		"enclave/functions/internal/wire", "enclave/persist", "internal/backup", "internal/lifecycle/stores",
-		"internal/lifecycle/workloadkeys",
+		"enclave/functions/internal/wire", "enclave/persist", "internal/backup", "internal/workload/stores",
+		"internal/workload/workloadkeys",
 	}},
 	"enclave/functions/internal/frames": {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/history": {may: []string{
 		"enclave/functions/internal/keyring", "enclave/functions/internal/wire", "enclave/persist",
 	}},
 	"enclave/functions/internal/keyring": {may: []string{
-		"enclave/functions/internal/wire", "enclave/mail", "enclave/secret", "internal/lifecycle/workloadkeys",
+		"enclave/functions/internal/wire", "enclave/mail", "enclave/secret", "internal/workload/workloadkeys",
 	}},
 	"enclave/functions/internal/lastdeploy": {may: []string{
-		"enclave/functions/internal/wire", "enclave/persist", "internal/lifecycle/stores",
+		"enclave/functions/internal/wire", "enclave/persist", "internal/workload/stores",
 	}},
 	"enclave/functions/internal/project": {may: []string{
 		"internal/refusal",
@@ -382,14 +382,14 @@ var importTable = map[string]rule{
 		"enclave/functions/internal/lastdeploy", "enclave/functions/internal/records",
 		"enclave/functions/internal/site", "enclave/functions/internal/status",
 		"enclave/functions/internal/transfer", "enclave/functions/internal/wire", "enclave/internal/fairqueue",
-		"enclave/persist", "enclave/secret", "internal/lifecycle/stores", "internal/lifecycle/workloadkeys",
+		"enclave/persist", "enclave/secret", "internal/workload/stores", "internal/workload/workloadkeys",
 		"internal/python", "kds/api",
 	}},
 	"enclave/functions/internal/records": {may: []string{"enclave/functions/internal/wire", "enclave/persist"}},
 	"enclave/functions/internal/site": {may: []string{
 		"enclave/functions/internal/catalog", "enclave/functions/internal/keyring",
 		"enclave/functions/internal/records", "enclave/functions/internal/status",
-		"enclave/functions/internal/wire", "enclave/persist", "internal/lifecycle/stores",
+		"enclave/functions/internal/wire", "enclave/persist", "internal/workload/stores",
 	}},
 	"enclave/functions/internal/status": {may: []string{"enclave/functions/internal/wire"}},
 	"enclave/functions/internal/transfer": {may: []string{
@@ -434,7 +434,7 @@ var importTable = map[string]rule{
 	"cmd/internal/clearshare": {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":       {may: []string{"enclave/secret", "kds/api"}},
 	"cmd/internal/agent": {may: []string{
-		"enclave/secret", "internal/lifecycle/workloadkeys", "internal/refusal", "internal/sealing", "kds/api", "kds/client",
+		"enclave/secret", "internal/workload/workloadkeys", "internal/refusal", "internal/sealing", "kds/api", "kds/client",
 	}},
 	"cmd/internal/agent/agentenv": {},
 	"cmd/internal/agent/sealapi":  {may: []string{"cmd/internal/agent", "enclave/seal", "internal/sealing"}},

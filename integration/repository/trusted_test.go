@@ -27,9 +27,9 @@ var (
 		"internal/refusal",
 	}
 	trustedByHolders = []string{
-		"enclave/internal/stream", "enclave/seal", "internal/lifecycle/blobkey", "internal/lifecycle/holder",
-		"internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client",
-		"internal/buildmatch", "internal/lifecycle/admission",
+		"enclave/internal/stream", "enclave/seal", "internal/workload/blobkey", "internal/workload/holder",
+		"internal/workload/workloadkeys", "internal/workload/keyroot", "kds/client",
+		"internal/buildmatch", "internal/workload/admission",
 	}
 	trustedBy = map[string][]string{
 		"cmd/clavigerd": {
@@ -43,7 +43,7 @@ var (
 			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers",
 			"enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist",
 			"enclave/persist/internal/", "enclave/persist/postgres", "internal/backup",
-			"internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
+			"internal/workload/outage", "internal/python", "internal/readiness", "internal/workload/stores",
 			"enclave/internal/fairqueue",
 		}, trustedByHolders...),
 		"cmd/claviger-guest": append([]string{
@@ -51,7 +51,7 @@ var (
 			"cmd/internal/userinput", "cmd/internal/guest/gramine", "internal/vsock",
 			"cmd/internal/container", "cmd/internal/container/launcher",
 			"cmd/internal/container/logapi", "cmd/internal/container/logserver", "cmd/internal/manageapi",
-			"internal/lifecycle/blobs", "internal/sealing",
+			"internal/workload/blobs", "internal/sealing",
 		}, trustedByHolders...),
 	}
 )

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/keyedlock"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/workload/blobs"
+	"github.com/claviger/claviger/internal/workload/holder"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/client"
 )
 

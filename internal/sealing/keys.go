@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keyedlock"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/blobs"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )

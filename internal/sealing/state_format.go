@@ -8,9 +8,9 @@ import (
 	"fmt"
 
 	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/internal/textfile"
+	"github.com/claviger/claviger/internal/workload/blobs"
 	"github.com/claviger/claviger/kds/api"
 )
 

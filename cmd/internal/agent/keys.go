@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // A hold is the cluster's record of the oldest version that a key's data still needs. The live versions of a policy are those

@@ -12,7 +12,7 @@ import (
 
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/kds/api"
 )
 

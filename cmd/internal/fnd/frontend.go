@@ -24,9 +24,9 @@ import (
 	"github.com/claviger/claviger/internal/await"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/kds/api"
 )
 

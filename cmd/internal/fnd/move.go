@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // connectTimeout bounds the first connection to the database. It is short, because an operator is waiting for the result.

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/internal/lifecycle/outage"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/workload/outage"
 )
 
 // watchCluster runs the given check periodically until ctx ends, and makes the host unready during an outage of the cluster.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/outage"
 	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/workload/outage"
 	"github.com/claviger/claviger/kds/api"
 )
 

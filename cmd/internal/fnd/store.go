@@ -18,9 +18,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // schema is the PostgreSQL schema that separates the projects' stores from those of apps in the same database.

@@ -14,8 +14,8 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/luks"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // diskHolder returns the holder for this copy of a disk, which is named KEY@UUID/COPY. The UUID distinguishes disks with the same

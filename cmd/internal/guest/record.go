@@ -13,9 +13,9 @@ import (
 	"syscall"
 
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/strictjson"
 	"github.com/claviger/claviger/internal/textfile"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 func TestUserAndGroupByNameOrNumber(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/await"
 	"github.com/claviger/claviger/internal/exchange"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/workload/holder"
 )
 
 // warnAfter is how long a command with a long timeout waits for a connected cluster before it prints a warning.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )

@@ -12,12 +12,12 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sealing/pinned"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/workload/startup"
 )
 
 // workloads has a function for each kind of workload, which returns when the workload has its keys.

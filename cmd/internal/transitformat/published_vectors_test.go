@@ -22,9 +22,9 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/vault"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/internal/testing/formatvectors"
 	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )

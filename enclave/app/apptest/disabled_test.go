@@ -10,10 +10,10 @@ import (
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/webhost/client"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/blobs"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/app/apptest"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // startUntilReady starts an app, and waits until it takes backups.

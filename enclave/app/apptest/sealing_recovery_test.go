@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/app"
-	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/blobs"
 )
 
 // A restore of the cluster loses a rotation that a running program has never seen, so the key versions look unchanged to it. It must still

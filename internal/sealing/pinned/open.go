@@ -12,12 +12,12 @@ import (
 	"log/slog"
 
 	"github.com/claviger/claviger/internal/await"
-	"github.com/claviger/claviger/internal/lifecycle/holder"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/sealing"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/workload/holder"
+	"github.com/claviger/claviger/internal/workload/startup"
 	"github.com/claviger/claviger/kds/client"
 )
 

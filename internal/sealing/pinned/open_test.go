@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/internal/workload/startup"
 	"github.com/claviger/claviger/kds/client"
 )
 

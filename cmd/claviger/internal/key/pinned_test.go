@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -20,7 +20,7 @@
 //     known limit of the threat model (limits_test.go), and then ends the sequence.
 //
 // A loss is a recovery from an outdated copy of the node's disk, and a move changes the key version that is recorded for some data.
-// internal/lifecycle/workloadkeys/DESIGN.md defines these and the other terms: counter, root, hold, key record and handover.
+// internal/workload/workloadkeys/DESIGN.md defines these and the other terms: counter, root, hold, key record and handover.
 //
 // # Running
 //

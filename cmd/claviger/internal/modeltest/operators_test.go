@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"

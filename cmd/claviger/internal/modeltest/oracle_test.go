@@ -15,8 +15,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 const (

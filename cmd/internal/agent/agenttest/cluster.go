@@ -13,11 +13,11 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"

@@ -9,8 +9,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 )
 
 // Images are bounded in number and size. The least recently used ones go first.

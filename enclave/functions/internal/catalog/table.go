@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // Hosts that share a Table keep one additional store in it, called the hosts' store. It contains the catalog, and the

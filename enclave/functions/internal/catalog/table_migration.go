@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // A host that has kept its projects in files can be given a Table, which is a shared database. Each project then migrates

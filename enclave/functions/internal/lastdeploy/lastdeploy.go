@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // ErrBehind refuses a deployment that is not the newest.

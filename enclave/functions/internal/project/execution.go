@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // A function is rerun if other calls have changed the data that it read. Its last run holds the write lock until the

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // imageCache caches the memory image of one project's evaluated program, because an interpreter needs seconds to

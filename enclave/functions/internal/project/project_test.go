@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // These tests delay work at points that no request can control. Package functions tests the rest through a host.

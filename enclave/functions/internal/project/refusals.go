@@ -14,9 +14,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // These constants determine how much of the memory budget an open store reserves.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 )
 
 func isCannotOpen(err error) bool {

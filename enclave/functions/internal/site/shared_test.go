@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 )
 
 type transport func(*http.Request) (*http.Response, error)

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/workload/stores"
 )
 
 // The policy already has its own data, which its rollback register has adopted. A store that a build hands over must not

@@ -6,8 +6,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // Keys are the versions of one store's key, for persist.Options.Keys.

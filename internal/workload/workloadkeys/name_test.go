@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"

@@ -8,11 +8,11 @@ import (
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/blobkey"
-	"github.com/claviger/claviger/internal/lifecycle/keyroot"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload/blobkey"
+	"github.com/claviger/claviger/internal/workload/keyroot"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // Rotation re-encrypts all stores of one owner with the newest version of their keys, while the owner keeps serving. It records in

@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 

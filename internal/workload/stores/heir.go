@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/workload/admission"
 )
 
 const policyPrefix = "POLICY:"

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/claviger/claviger/internal/lifecycle/keyroot"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload/keyroot"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/handover"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )

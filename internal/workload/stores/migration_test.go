@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/lifecycle/stores"
-	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 type oneKey struct{}
