@@ -21,8 +21,8 @@ type Evidence struct {
 // KeyBound reports whether the evidence is bound to a TLS key instead of a channel.
 func (e *Evidence) KeyBound() bool { return e.Binding == [64]byte{} && e.KeyBinding != [64]byte{} }
 
-// Version identifies a key version by root generation, root id and counter. In a request, a zero field means the current value, or
-// the value that fits the other fields. A reply sets all three fields.
+// Version identifies a key version by root generation, root id and counter. A node reads a zero field of a request as the newest value, or
+// as the value that fits the other fields; see KeyRequest.Newest. A reply sets all three fields.
 //
 // A generation number may be used twice. That happens when an epoch and its roots are lost, and a recovery skips that epoch. The
 // id belongs to the root itself, so the same number with another id means other keys. If you seal data for years, store the id
@@ -53,6 +53,10 @@ type KeyRequest struct {
 	// Root makes the request exact: the cluster derives the key from this root, or refuses. It replaces the generation in Version.
 	// Store KeyReply.Root and the counter with your data, and ask with both. Nodes before revision 15 ignore this field.
 	Root ID `json:"root,omitzero" since:"15,hint"`
+	// Newest asks for the newest value of whatever Version leaves open: the generation, which changes with each recovery, and a
+	// policy's counter, which changes with each rotation. Store the reply's version with your data, and ask with that afterwards.
+	// Without Newest, package client refuses such a request. The field is not sent.
+	Newest bool `json:"-"`
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -127,6 +131,7 @@ type PublicKeyRequest struct {
 	Version    Version `json:"version,omitzero"`
 	Held       bool    `json:"held,omitempty" since:"13,hint"` // has no effect; it exists so that programs can convert a KeyRequest to this type
 	Root       ID      `json:"root,omitzero" since:"15,hint"`  // see KeyRequest
+	Newest     bool    `json:"-"`                              // see KeyRequest
 }
 
 // Check verifies the request's size and form. Call it before using the request.

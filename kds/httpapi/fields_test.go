@@ -11,7 +11,9 @@ func jsonFields(v any) []string {
 	var names []string
 	for f := range reflect.TypeOf(v).Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		names = append(names, name)
+		if name != "-" {
+			names = append(names, name)
+		}
 	}
 	slices.Sort(names)
 	return names

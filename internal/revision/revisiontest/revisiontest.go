@@ -21,10 +21,10 @@ func Fields(t *testing.T, recorded string, newest uint64, messages ...any) {
 	first := strings.Fields(recorded)
 	for _, s := range structs(messages) {
 		for f := range s.Fields() {
-			if !f.IsExported() {
+			name, options := encoded(f)
+			if !f.IsExported() || name == "-" {
 				continue
 			}
-			name, options := encoded(f)
 			line := s.Name() + "." + name
 			found = append(found, line)
 			if wrong := judge(f, name, options, slices.Contains(first, line), newest); wrong != "" {
