@@ -1,6 +1,7 @@
 package seal
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -61,27 +62,43 @@ func New(cfg Config) (*Sealer, error) {
 	if cfg.Keys == nil {
 		return nil, fmt.Errorf("%w: Keys is nil; set it to a client from package kds/client", ErrConfig)
 	}
-	s := &Sealer{name: cfg.Name}
-	if s.name == "" {
-		s.name = DefaultName
-	}
-	if !api.ValidName(s.name) {
-		return nil, fmt.Errorf("%w: Name %.80q: write 1 to %d visible ASCII characters", ErrConfig, s.name, api.MaxName)
-	}
-	if len(cfg.Constraints) == 0 {
-		return nil, fmt.Errorf("%w: Constraints is empty; set it to the code that may open the blobs", ErrConfig)
-	}
-	for _, text := range cfg.Constraints {
-		c, err := policy.ParseConstraint(text)
-		if err != nil {
-			return nil, fmt.Errorf("%w: constraint %.150q: %w", ErrConfig, text, err)
-		}
-		s.constraints = append(s.constraints, c.String())
+	s, err := newSealer(cfg.Constraints, cmp.Or(cfg.Name, DefaultName))
+	if err != nil {
+		return nil, err
 	}
 	if cache, ok := cfg.Keys.(blobkey.Cache); ok {
 		s.keys = cache
 	} else {
 		s.keys = newKeyring(&cfg, s.constraints, s.name)
+	}
+	return s, nil
+}
+
+// NewWithCache returns a Sealer that borrows its keys. It is for claviger.Open and App.Seal, and is no part of the supported API.
+func NewWithCache(cache blobkey.Cache, constraint, name string) (*Sealer, error) {
+	s, err := newSealer([]string{constraint}, name)
+	if err != nil {
+		return nil, err
+	}
+	s.keys = cache
+	return s, nil
+}
+
+// newSealer returns a Sealer that has no keys yet.
+func newSealer(constraints []string, name string) (*Sealer, error) {
+	s := &Sealer{name: name}
+	if !api.ValidName(s.name) {
+		return nil, fmt.Errorf("%w: Name %.80q: write 1 to %d visible ASCII characters", ErrConfig, s.name, api.MaxName)
+	}
+	if len(constraints) == 0 {
+		return nil, fmt.Errorf("%w: Constraints is empty; set it to the code that may open the blobs", ErrConfig)
+	}
+	for _, text := range constraints {
+		c, err := policy.ParseConstraint(text)
+		if err != nil {
+			return nil, fmt.Errorf("%w: constraint %.150q: %w", ErrConfig, text, err)
+		}
+		s.constraints = append(s.constraints, c.String())
 	}
 	return s, nil
 }

@@ -22,7 +22,7 @@ import (
 // Size is the size in bytes of the cluster's key, and of each blob's own key.
 const Size = 32
 
-// Cache lends keys to a Sealer. If seal.Config.Keys implements it, the Sealer has no cache of its own.
+// Cache lends keys to a Sealer; see seal.NewWithCache. Streams ask it again for each piece, so a key in memory must be cheap.
 //
 // The cache owns its keys, and may destroy one at any time. The Sealer then asks again.
 type Cache interface {
@@ -36,6 +36,9 @@ type Cache interface {
 
 // ErrOtherConstraint is a Cache's refusal of a constraint whose code it does not trust to have made a blob.
 var ErrOtherConstraint = errors.New("the blob belongs to another constraint")
+
+// ErrStalled means that a stream has given up waiting for the cluster.
+var ErrStalled = errors.New("the stream has ended, because the cluster does not answer")
 
 // ErrNoKey means that a reply is incomplete.
 var ErrNoKey = errors.New("the cluster's response does not contain a 32-byte key")
