@@ -130,6 +130,9 @@ type HoldRequest struct {
 	// is also marked as disputed.
 	Report  *Wanted `json:"report,omitempty" since:"15,hint"`
 	Dispute bool    `json:"dispute,omitempty" since:"15,hint"`
+
+	// Key asks for the key of the holder's name in the same reply.
+	Key *HeldKey `json:"key,omitempty" since:"21,hint"`
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -156,6 +159,11 @@ func (r *HoldRequest) Check() error {
 		}
 		if len(h.Wrapped) > 0 && r.Holder.Kind != HolderProgram {
 			return fmt.Errorf("%w: only a program has wrapped keys", ErrMalformed)
+		}
+	}
+	if r.Key != nil {
+		if err := r.Key.check(r); err != nil {
+			return err
 		}
 	}
 	return r.Holder.Check()
@@ -213,6 +221,8 @@ type HoldReply struct {
 
 	Changes Changes `json:"changes,omitzero" since:"15"`  // set only in the reply to a poll; see PollHolder
 	Members string  `json:"members,omitempty" since:"15"` // the API addresses of the members, separated by spaces
+
+	Key *KeyReply `json:"key,omitempty" since:"21"` // see HeldKey
 }
 
 // HandedKeys are the keys that a name had under another constraint.

@@ -12,7 +12,8 @@ import (
 //
 //   - An address that has not accepted the TCP connection gets connectDelay. It is probably gone, or behind a firewall.
 //     With Config.Stragglers, so does one that has not finished the handshake.
-//   - A node that is connected gets firstHedgeDelay, or more if asking another node has recently not been faster.
+//   - A node that is connected gets firstHedgeDelay, or more if asking another node has recently not been faster. The round trips
+//     of a new channel's handshake do not count, as estimated from the time that TCP took to connect.
 //   - A node gets at least saturatedHedgeDelay right after a slow answer, because its cluster is probably saturated.
 //     That ends after about hedgeHalfLife, until a call has tried another node.
 const (
@@ -21,6 +22,8 @@ const (
 	hedgeHalfLife   = 30 * time.Second
 
 	saturatedHedgeDelay = 3 * time.Second
+
+	handshakeTrips = 5 // at most, including TCP's
 )
 
 // hedging holds what a client has learned for that rule.
@@ -30,16 +33,33 @@ type hedging struct {
 	raised     time.Duration  // the delay after the last useless hedge
 	raisedAt   time.Time
 
+	lastConnect connectTiming
+
 	isSlow       bool      // the last answer took connectDelay or longer
 	slowAt       time.Time // of the last slow answer
 	patientUntil time.Time // slow answers lengthen the wait until then
+}
+
+// connectTiming describes a TCP connection that has succeeded.
+type connectTiming struct {
+	endpoint  string
+	began     time.Time
+	roundTrip time.Duration // at most connectDelay, because the host chooses it
 }
 
 // connect opens a plain connection, and notes meanwhile that the endpoint has not accepted it.
 func (c *Client) connect(ctx context.Context, network, endpoint string) (net.Conn, error) {
 	c.hedging.countConnecting(endpoint, +1)
 	defer c.hedging.countConnecting(endpoint, -1)
-	return c.cfg.Net(ctx, network, endpoint)
+	began := time.Now()
+	conn, err := c.cfg.Net(ctx, network, endpoint)
+	if err != nil {
+		return nil, err
+	}
+	c.hedging.mu.Lock()
+	defer c.hedging.mu.Unlock()
+	c.hedging.lastConnect = connectTiming{endpoint: endpoint, began: began, roundTrip: min(time.Since(began), connectDelay)}
+	return conn, nil
 }
 
 func (h *hedging) countConnecting(endpoint string, change int) {
@@ -129,12 +149,22 @@ func (t *hedgeTimer) start(endpoint string, pause time.Duration) time.Duration {
 	return pause + connectDelay
 }
 
+// handshakeTime returns how long the network delays the last attempt's handshake. It is zero if the channel was open already.
+func (t *hedgeTimer) handshakeTime() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lastConnect.endpoint != t.endpoint || t.lastConnect.began.Before(t.askedAt) {
+		return 0
+	}
+	return handshakeTrips * t.lastConnect.roundTrip
+}
+
 // check returns how much longer to wait before the next check, or 0 if it is time to ask another endpoint.
 func (t *hedgeTimer) check() time.Duration {
 	if t.isConnecting(t.endpoint) {
 		return 0
 	}
-	if left := t.current - time.Since(t.askedAt); left > 0 {
+	if left := t.current + t.handshakeTime() - time.Since(t.askedAt); left > 0 {
 		return min(left, connectDelay)
 	}
 	t.current = min(2*t.current, t.limit)

@@ -38,7 +38,7 @@ const (
 
 // needsLeader reports whether the call is of a frequent kind that a follower cannot answer without the leader.
 func (cl call) needsLeader() bool {
-	return cl.path == pathKeys || cl.path == pathRegisters || cl.path == pathReadSecret
+	return cl.path == pathKeys || cl.path == pathRegisters || cl.path == pathReadSecret || asksForHeldKey(cl.request)
 }
 
 type secondaryKey struct{}

@@ -122,6 +122,18 @@ func (c *Client) attest(ctx context.Context, reportData [64]byte) (ratls.Evidenc
 	return ev, err
 }
 
+// awaitFirstQuote runs before a call starts to time the nodes, because the time of the client's own quote says nothing about them.
+// It leaves the end of ctx for the call to report.
+func (c *Client) awaitFirstQuote(ctx context.Context) error {
+	if c.firstQuote.Load() == quoteReceived {
+		return nil
+	}
+	if _, err := c.ownEvidence(ctx); err != nil && ctx.Err() == nil {
+		return fmt.Errorf("kds client: %w: %w", ratls.ErrAttest, err)
+	}
+	return nil
+}
+
 // ownEvidence returns the client's current evidence, which is empty without Config.Attest.
 func (c *Client) ownEvidence(ctx context.Context) (ratls.Evidence, error) {
 	if c.boot == nil {

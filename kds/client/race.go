@@ -21,15 +21,15 @@ type attemptStack [8 << 10]byte
 var errOvertaken = errors.New("kds client: another node has answered first")
 
 // oneAtATime reports whether the call must go to only one node at a time. A delayed copy of a write to a hold (see
-// Client.Hold) could undo a newer write, unless the write specifies the revision that it replaces. So could that of a list for
-// a repair. The second copy of a statement could be refused because of the first. Operations on a rollback register specify
-// the register's version, so sending them twice is safe.
+// Client.Hold) could undo a newer write, unless the write specifies the revision that it replaces. An offer of keys does not change
+// that revision. A delayed list for a repair could undo a newer one too. The second copy of a statement could be refused because of
+// the first. Operations on a rollback register specify the register's version, so sending them twice is safe.
 func (cl call) oneAtATime() bool {
 	switch r := cl.request.(type) {
 	case api.AdminRequest, api.StatementRequest, api.SecretWrite, api.RepairRequest:
 		return true
 	case api.HoldRequest:
-		return r.Set != nil
+		return r.Set != nil && (r.Revision == nil || len(r.Set.Wrapped) > 0)
 	}
 	return false
 }
@@ -69,6 +69,9 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 		}
 	}
 
+	if err := c.awaitFirstQuote(ctx); err != nil {
+		return err
+	}
 	timer := c.newHedgeTimer()
 	for {
 		var check <-chan time.Time
@@ -95,7 +98,7 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 		overtook := picker.running[0] != a.endpoint
 		done, err := c.handleAnswer(ctx, cl, picker, a, onFailure)
 		if done && err == nil && !overtook && !probing { // otherwise the time says nothing about the cluster's load
-			c.hedging.noteLatency(time.Since(timer.began), timer.hasHedged)
+			c.hedging.noteLatency(time.Since(timer.began)-timer.handshakeTime(), timer.hasHedged)
 		}
 		if done && err == nil && timer.noteSuccess(a.endpoint, overtook) {
 			// Another node gets the longer wait. Otherwise a host could answer just after each hedge, and keep its clients.

@@ -43,6 +43,10 @@ func wipeKey(reply any) {
 	switch r := reply.(type) {
 	case api.KeyReply:
 		clear(r.Key)
+	case api.HoldReply:
+		if r.Key != nil {
+			clear(r.Key.Key)
+		}
 	case api.SecretReply:
 		clear(r.Key)
 	case api.SecretDraft:

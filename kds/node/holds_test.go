@@ -25,9 +25,9 @@ type keptWrite struct {
 	messages [][]byte
 }
 
-// keptMessage is the index of the network write that carries the effective hold request. The client first sends a probe, an attempt from which
-// it learns the current revision, and another probe.
-const keptMessage = 3
+// keptMessage is the index of the network write that carries the effective hold request. The client first sends an attempt from which
+// it learns the current revision.
+const keptMessage = 1
 
 func (c *keptWrite) Write(b []byte) (int, error) {
 	c.mu.Lock()

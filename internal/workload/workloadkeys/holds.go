@@ -34,6 +34,11 @@ func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:
 // readOrSwapHold only reads the holder's hold if newHold is nil. Otherwise it replaces the hold with newHold, provided that the hold
 // has not changed since the previous reply. A conflict is not an error: the reply then contains the holder's current hold.
 func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, newHold *api.Hold, previous *api.HoldReply) (api.HoldReply, error) {
+	return k.requestHold(ctx, swapRequest(h, newHold, previous))
+}
+
+// swapRequest returns the request of readOrSwapHold.
+func swapRequest(h Holder, newHold *api.Hold, previous *api.HoldReply) api.HoldRequest {
 	req := api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: newHold}
 	if newHold != nil {
 		req.Revision = &previous.Stamp.Revision
@@ -43,7 +48,7 @@ func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, newHold *api.Hold, 
 	if newHold != nil && h.Kind != Program {
 		req.If = &previous.Hold
 	}
-	return k.requestHold(ctx, req)
+	return req
 }
 
 // requestHold sends a request about a hold of this constraint, and turns a refusal into an error. A conflict is not an error.
@@ -53,11 +58,16 @@ func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldRe
 	if err != nil {
 		return reply, err
 	}
+	return reply, k.outcomeError(req.Holder, &reply)
+}
+
+// outcomeError returns the error for a write that the cluster has refused, or nil.
+func (k *Keys) outcomeError(h api.Holder, reply *api.HoldReply) (err error) {
 	switch reply.Outcome {
 	case api.HoldDone, api.HoldConflict:
-		return reply, nil
+		return nil
 	case api.HoldOffered:
-		return reply, k.waitingError(req.Holder.Name)
+		return k.waitingError(h.Name)
 	case api.HoldRetired:
 		err = ErrRetired
 	case api.HoldNoVersion:
@@ -69,7 +79,7 @@ func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldRe
 	default:
 		err = fmt.Errorf("unexpected response from the cluster: %.40q", reply.Outcome)
 	}
-	return reply, fmt.Errorf("%s %s: %w", req.Holder.Kind, req.Holder.Name, err)
+	return fmt.Errorf("%s %s: %w", h.Kind, h.Name, err)
 }
 
 // List returns the holders of a kind whose names begin with a prefix, sorted by name.

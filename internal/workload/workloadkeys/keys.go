@@ -65,9 +65,13 @@ func (k *Keys) Poll(ctx context.Context) (reply api.HoldReply, err error) {
 }
 
 // NameAndRefresh does the work of Name and Refresh with one request.
-func (k *Keys) NameAndRefresh(ctx context.Context, name string) (n *Name, err error) {
+func (k *Keys) NameAndRefresh(ctx context.Context, name string) (*Name, error) {
+	return k.nameAndRefresh(ctx, name, nil)
+}
+
+func (k *Keys) nameAndRefresh(ctx context.Context, name string, wanted *api.HeldKey) (n *Name, err error) {
 	_, err = k.updateLive(func() (api.LiveVersions, error) {
-		n, err = k.Name(ctx, name)
+		n, err = k.NameWithKey(ctx, name, wanted)
 		if err != nil {
 			return api.LiveVersions{}, err
 		}

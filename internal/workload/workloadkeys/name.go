@@ -29,15 +29,13 @@ type Name struct {
 	name      string
 	lastReply api.HoldReply // the cluster's latest reply about the name's hold
 	handed    *handedKeys   // the keys for counter 1, if a build has handed them over
+	wanted    *api.HeldKey  // see NameWithKey
+	carried   *carriedKey   // nil until the wanted key has arrived
 }
 
 // Name looks up a key name in the cluster. It changes nothing there.
 func (k *Keys) Name(ctx context.Context, name string) (*Name, error) {
-	n := &Name{keys: k, name: name}
-	if err := n.requestHold(ctx, api.HoldRequest{}); err != nil {
-		return nil, err
-	}
-	return n, nil
+	return k.NameWithKey(ctx, name, nil)
 }
 
 // requestHold sends a request about the name's hold, and updates n from the reply. A write carries the revision from the last
@@ -47,7 +45,7 @@ func (n *Name) requestHold(ctx context.Context, req api.HoldRequest) error {
 	if req.Set != nil {
 		req.Revision = new(n.lastReply.Stamp.Revision)
 	}
-	reply, err := n.keys.requestHold(ctx, req)
+	reply, err := n.sendHold(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -253,10 +251,14 @@ func (n *Name) Need(ctx context.Context, v api.Version) error {
 		v.Counter = n.handedKeysCounter()
 	}
 
+	if n.carries(api.SelectNumbered) && n.carried.request.Version == v {
+		return nil // the cluster has found that hold before it released the key
+	}
+
 	// The first attempt assumes that there is no hold. If there is one, the reply contains it for the next attempt.
 	var previous api.HoldReply
 	for {
-		reply, err := n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, holdOf(v), &previous)
+		reply, err := n.sendHold(ctx, swapRequest(Holder{Named, n.name}, holdOf(v), &previous))
 		if err != nil {
 			return err
 		}
@@ -302,5 +304,5 @@ func (n *Name) fetchKey(ctx context.Context, purpose string, v api.Version, requ
 			return secret.Key{}, api.ID{}, err
 		}
 	}
-	return n.keys.fetchKey(ctx, api.KeyRequest{Name: n.name, Purpose: purpose, Version: v, Root: requiredRoot})
+	return n.requestKey(ctx, api.KeyRequest{Name: n.name, Purpose: purpose, Version: v, Root: requiredRoot})
 }

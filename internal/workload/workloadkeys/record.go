@@ -96,11 +96,7 @@ func (w *Workload) Follow(h *HoldView) {
 // stores the record before it uses the key.
 func (w *Workload) Key(ctx context.Context, n *Name, purpose string, v api.Version) (secret.Key, error) {
 	recordedRoot := w.Record.rootOf(v)
-	var requiredRoot api.ID
-	if w.Authentic { // the host must not choose the root
-		requiredRoot = recordedRoot
-	}
-	key, root, err := n.fetchKey(ctx, purpose, v, requiredRoot)
+	key, root, err := n.fetchKey(ctx, purpose, v, w.requiredRoot(v))
 	if err != nil {
 		return secret.Key{}, fmt.Errorf("%s: %w", describeVersion(v, recordedRoot), err)
 	}
@@ -126,6 +122,14 @@ func (w *Workload) Key(ctx context.Context, n *Name, purpose string, v api.Versi
 		w.Record.Keys[index] = got
 	}
 	return key, nil
+}
+
+// requiredRoot returns the root that a request for version v names, or zero. The host must not choose it.
+func (w *Workload) requiredRoot(v api.Version) api.ID {
+	if !w.Authentic {
+		return api.ID{}
+	}
+	return w.Record.rootOf(v)
 }
 
 // rootOf returns the root of a version, or zero if the record does not know it.
