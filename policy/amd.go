@@ -3,13 +3,13 @@ package policy
 import (
 	"encoding/hex"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // productsByName maps the names of AMD's processor generations, as tokens spell them, to their products.
@@ -40,8 +40,8 @@ var tcbComponents = []struct {
 }
 
 var (
-	tcbComponentPattern = regexp.MustCompile(`^([a-z]+)([1-9][0-9]{0,2})$`)
-	mitigationPattern   = regexp.MustCompile(`^mit([0-9]|[1-5][0-9]|6[0-3])$`)
+	tcbComponentPattern = lazyregexp.New(`^([a-z]+)([1-9][0-9]{0,2})$`)
+	mitigationPattern   = lazyregexp.New(`^mit([0-9]|[1-5][0-9]|6[0-3])$`)
 )
 
 const aliasCheckPart = "aliascheck"

@@ -5,13 +5,13 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/azure"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/period"
 )
 
@@ -158,7 +158,7 @@ const maxVMPL = 3
 const amdAdvisoryPrefix = "AMD-SB-"
 
 // advisoryPattern matches the names of Intel's advisories and of AMD's bulletins.
-var advisoryPattern = regexp.MustCompile(`^(INTEL-SA-[0-9]{5}|` + amdAdvisoryPrefix + `[0-9]{4})$`)
+var advisoryPattern = lazyregexp.New(`^(INTEL-SA-[0-9]{5}|` + amdAdvisoryPrefix + `[0-9]{4})$`)
 
 // governedToken refers to a governed policy: one that the cluster stores, and that its approvers can change. It cannot be
 // combined with other tokens.

@@ -7,12 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/paste"
 	"github.com/claviger/claviger/internal/threads"
 )
@@ -271,7 +271,7 @@ const (
 
 // bundleFileName matches the file names that bundlePath produces. prune deletes no other files, because the directory may
 // be somebody's working directory.
-var bundleFileName = regexp.MustCompile(`^((sgx|tdx)-[0-9a-f]{12}-(platform|processor)(-early|-standard|-e[0-9]+)?|snp-0{12}-(Milan|Genoa|Turin))\.json$`)
+var bundleFileName = lazyregexp.New(`^((sgx|tdx)-[0-9a-f]{12}-(platform|processor)(-early|-standard|-e[0-9]+)?|snp-0{12}-(Milan|Genoa|Turin))\.json$`)
 
 func (d *Directory) bundlePath(r Request) string {
 	return filepath.Join(d.config.Path, r.name()+bundleSuffix)

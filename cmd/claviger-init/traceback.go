@@ -5,12 +5,13 @@ package main
 import (
 	"bytes"
 	"io"
-	"regexp"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // machineWord matches a hexadecimal number with the prefix 0x. It also matches a line of the Go runtime's memory dumps,
 // from the address, which has no prefix, to the end of the line.
-var machineWord = regexp.MustCompile(`0x[0-9a-f]+|\b[0-9a-f]{8,16}: .*`)
+var machineWord = lazyregexp.New(`0x[0-9a-f]+|\b[0-9a-f]{8,16}: .*`)
 
 // tracebackFilter masks the numbers in a crash report of the daemon. Go prints the registers and arguments of all threads,
 // which can contain parts of keys, and the host reads the console. Log lines, function names and line numbers are kept.

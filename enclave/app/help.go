@@ -2,9 +2,10 @@ package app
 
 import (
 	_ "embed"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // packageDoc is embedded so that --help and the documentation share one list of the settings.
@@ -21,7 +22,7 @@ func helpText() string {
 	return uncomment.Replace("\n" + text)[1:]
 }
 
-var settingPattern = regexp.MustCompile(`CLAVIGER_[A-Z_]+`)
+var settingPattern = lazyregexp.New(`CLAVIGER_[A-Z_]+`)
 
 // unknownSettings returns the CLAVIGER_ variables that are not settings, such as misspelt names.
 func unknownSettings(environment []string) (names []string) {

@@ -11,11 +11,11 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -175,7 +175,7 @@ const (
 func manifestStoreName(app string) string { return strings.TrimPrefix(app+"."+ListName, ".") }
 
 // safeFileName matches the file names that are safe to include in a shell command which an operator will copy.
-var safeFileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,127}$`)
+var safeFileName = lazyregexp.New(`^[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,127}$`)
 
 func manifestPageID(n int) (id persist.PageID) {
 	binary.BigEndian.PutUint32(id[:], uint32(n))

@@ -18,11 +18,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/statefile"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -258,16 +258,16 @@ func ParseManifest(raw []byte) (*Manifest, error) {
 
 // storeNamePattern matches the name of a store. It does not restrict the first character, because an app's name may
 // also begin with any of these characters.
-var storeNamePattern = regexp.MustCompile(`^[a-z0-9_-]{1,128}$`)
+var storeNamePattern = lazyregexp.New(`^[a-z0-9_-]{1,128}$`)
 
 // fileNamePattern matches the files that a function host keeps next to its stores. A restore does not verify the
 // signature. If other names were allowed, a forged backup could create files that processes and commands trust. Adding
 // a name requires a new format version.
-var fileNamePattern = regexp.MustCompile(`^(runtime|projects|projects\.json|project-[0-9a-f]{64}\.branch)$`)
+var fileNamePattern = lazyregexp.New(`^(runtime|projects|projects\.json|project-[0-9a-f]{64}\.branch)$`)
 
 // appNamePattern matches the names that app.Config allows. The name must be plain, because signers read it in the
 // statement that accepts a backup.
-var appNamePattern = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
+var appNamePattern = lazyregexp.New(`^[a-z0-9_-]{0,64}$`)
 
 // validate checks that the manifest is well-formed and within the limits.
 func (m *Manifest) validate() error {
@@ -326,7 +326,7 @@ func newEntryCheck(m *Manifest) *entryCheck {
 }
 
 // recordName records the name of a store or file. It returns false if the name was seen before, or does not match pattern.
-func (c *entryCheck) recordName(pattern *regexp.Regexp, name string, isStore bool) bool {
+func (c *entryCheck) recordName(pattern *lazyregexp.Regexp, name string, isStore bool) bool {
 	key := keyOf(name)
 	_, seen := c.isStore[key]
 	c.isStore[key] = isStore

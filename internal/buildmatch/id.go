@@ -6,10 +6,10 @@ import (
 	"encoding/hex"
 	"fmt"
 	"reflect"
-	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -33,7 +33,7 @@ func IDOfRecord(b api.Build) string {
 // ID returns the id of the build that has an entry's measurements, and zeros in all other registers.
 func ID(entry govern.Alternative) string { return IDOfRecord(recordOfEntry(entry)) }
 
-var idPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
+var idPattern = lazyregexp.New(`^[0-9a-f]{16}$`)
 
 // IsID reports whether a text has the form of an id.
 func IsID(text string) bool { return idPattern.MatchString(text) }

@@ -8,11 +8,12 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/evanw/esbuild/pkg/api"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Options configures Build.
@@ -221,7 +222,7 @@ func analyzeModule(code []byte) (hasImports, commonJS bool, exports []string) {
 
 // destructuringExport matches what may be an export with an array pattern, as in export const [a, b] = …. The array pattern may also
 // be nested in an object pattern. It also matches an object pattern with a rest element.
-var destructuringExport = regexp.MustCompile(`\bexport\s+(?:const|let|var)\s*(?:\[|\{[^=;]*(?:\[|\.\.\.))`)
+var destructuringExport = lazyregexp.New(`\bexport\s+(?:const|let|var)\s*(?:\[|\{[^=;]*(?:\[|\.\.\.))`)
 
 // hasDestructuringExport reports whether a module has an export that destructuringExport matches. The runtime's engine does not
 // export the names in such a pattern.

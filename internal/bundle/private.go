@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/evanw/esbuild/pkg/api"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Once TypeScript is compiled, a private method is an ordinary method, and the runtime lets any caller call the methods of a
@@ -47,7 +48,7 @@ const copiedMark = `[Symbol("private")]=this;`
 type markedSource struct{ original, withMarks string }
 
 // accessModifier matches what may be the modifier private or protected.
-var accessModifier = regexp.MustCompile(`\b(private|protected)\b`)
+var accessModifier = lazyregexp.New(`\b(private|protected)\b`)
 
 // hidePrivateMembers builds the project again with its private members hidden. If firstBuild exposes no private members, it
 // is returned unchanged.

@@ -3,11 +3,12 @@ package bundle
 import (
 	"fmt"
 	"path"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/go-sourcemap/sourcemap"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Trace maps positions in a bundle to positions in its sources. A nil Trace maps nothing.
@@ -35,7 +36,7 @@ func ReadTrace(raw []byte, folder string) (t *Trace, err error) {
 
 // framePattern matches a position in a stack trace of the runtime; see engine.Place. The leading \b excludes longer names that end
 // in "bundle".
-var framePattern = regexp.MustCompile(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
+var framePattern = lazyregexp.New(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
 
 // Stack returns a stack trace with each position replaced by its position in the sources. Positions that are not in the map stay
 // unchanged.
@@ -59,7 +60,7 @@ func (t *Trace) Place(stack string) string {
 }
 
 // trailingPosition matches the position that the runtime appends to a message.
-var trailingPosition = regexp.MustCompile(`\(line ([0-9]{1,7}), column ([0-9]{1,7})\)$`)
+var trailingPosition = lazyregexp.New(`\(line ([0-9]{1,7}), column ([0-9]{1,7})\)$`)
 
 // Text returns a message of the runtime, with the position at its end replaced by the position in the sources.
 func (t *Trace) Text(text string) string {

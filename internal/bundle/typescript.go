@@ -1,10 +1,11 @@
 package bundle
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // This file has a small TypeScript scanner that finds the private and protected members of classes; see private.go. It is not a
@@ -532,7 +533,7 @@ func (m member) markerMethod() string {
 }
 
 // mayCopyObject matches what may copy an object: spread syntax, or Object.assign.
-var mayCopyObject = regexp.MustCompile(`\.\.\.|\bassign\b`)
+var mayCopyObject = lazyregexp.New(`\.\.\.|\bassign\b`)
 
 // exportsLiteral reports whether the default export is a function, a class, or an object literal that gets no members from other
 // objects. Such an export exposes no private members of an instance.

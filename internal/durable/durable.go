@@ -18,9 +18,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"syscall"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // A Draft is a temporary file in the directory of its destination. Replace or Create gives it its final name.
@@ -29,7 +30,7 @@ type Draft struct {
 	name string // the final name
 }
 
-var draftName = regexp.MustCompile(`^\.tmp-[A-Z2-7]{26,}$`)
+var draftName = lazyregexp.New(`^\.tmp-[A-Z2-7]{26,}$`)
 
 // IsDraft reports whether name is the file name of a draft. If such a file is old, a process that died has left it behind.
 func IsDraft(name string) bool { return draftName.MatchString(name) }

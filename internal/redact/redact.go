@@ -13,23 +13,24 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // mask replaces a hidden part, as in [url.URL.Redacted].
 const mask = "xxxxx"
 
 var (
-	schemePattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*://`)
+	schemePattern = lazyregexp.New(`^[A-Za-z][A-Za-z0-9+.-]*://`)
 	// secretParameter matches the name of a parameter that holds a secret, in a query or in libpq's keyword form.
-	secretParameter = regexp.MustCompile(`(?i)(password|passwd|pwd|secret|token|[?&][\w-]*(?:sig|signature|credential|key))\s*(=|%3d)`)
+	secretParameter = lazyregexp.New(`(?i)(password|passwd|pwd|secret|token|[?&][\w-]*(?:sig|signature|credential|key))\s*(=|%3d)`)
 	// hostList matches a comma-separated list of hosts with optional numeric ports. Any other text after a colon may be the
 	// password of a URL whose host was left out by mistake.
-	hostList = regexp.MustCompile(`^((\[[^\]]*\]|[^:,\[]*)(:-?[0-9]*)?(,|$))*$`)
+	hostList = lazyregexp.New(`^((\[[^\]]*\]|[^:,\[]*)(:-?[0-9]*)?(,|$))*$`)
 	// urlInText matches a URL within a message. Trailing punctuation belongs to the message.
-	urlInText = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://(\\.|[^\s"])*[^\s"':,;.)]`)
+	urlInText = lazyregexp.New(`[A-Za-z][A-Za-z0-9+.-]*://(\\.|[^\s"])*[^\s"':,;.)]`)
 )
 
 // URL returns text with its user, password, query and fragment masked. The text need not be a valid URL. If it is unclear

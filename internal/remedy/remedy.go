@@ -3,11 +3,12 @@
 package remedy
 
 import (
-	"regexp"
 	"strings"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
-var plainWord = regexp.MustCompile(`^[A-Za-z0-9_./:@+-]+$`)
+var plainWord = lazyregexp.New(`^[A-Za-z0-9_./:@+-]+$`)
 
 // Word quotes a word so that a POSIX shell reads it back unchanged.
 func Word(word string) string {
@@ -31,10 +32,10 @@ const verbs = `add|ask|begin|bring|build|call|check|choose|compare|continue|copy
 
 var (
 	// remedyStart matches the punctuation before a remedy, and its first word.
-	remedyStart = regexp.MustCompile(`^(?:[;:] (?:(?:` + verbs + `) |'?claviger )|; (?:if |to |--[a-z])|\. (?:If |To |(?i:` + verbs + `) ))`)
+	remedyStart = lazyregexp.New(`^(?:[;:] (?:(?:` + verbs + `) |'?claviger )|; (?:if |to |--[a-z])|\. (?:If |To |(?i:` + verbs + `) ))`)
 	// operationPrefix matches the name of an operation in a Go error, as in "write /tmp/x: no space left" or `name "X" is taken`. Such text
 	// begins with one of the verbs, but is not a remedy.
-	operationPrefix = regexp.MustCompile(`^\w+ (?:"|tcp |[^ ]+(?: [^ ]+)?: )`)
+	operationPrefix = lazyregexp.New(`^\w+ (?:"|tcp |[^ ]+(?: [^ ]+)?: )`)
 )
 
 // isLabel reports whether the last colon-separated part of text is a single word, such as the name of a package or a flag. Such a text is

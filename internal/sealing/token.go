@@ -4,8 +4,8 @@ import (
 	"context"
 	"crypto/sha512"
 	"fmt"
-	"regexp"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -16,8 +16,8 @@ const tokenLabel = "claviger/token/v1:"
 // An audience and a challenge have no line break, so each triple of inputs has its own report data. A challenge is also the
 // token's nonce, which has at most api.MaxNonce bytes.
 var (
-	audienceForm  = regexp.MustCompile(`^[!-~]{1,255}$`)
-	challengeForm = regexp.MustCompile(`^[!-~]{16,64}$`)
+	audienceForm  = lazyregexp.New(`^[!-~]{1,255}$`)
+	challengeForm = lazyregexp.New(`^[!-~]{16,64}$`)
 )
 
 // tokenReportData is a released format, which relying parties compute too.

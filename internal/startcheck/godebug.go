@@ -3,9 +3,10 @@ package startcheck
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // ErrGoDebug means that GODEBUG has a setting that logs traffic or weakens cryptography.
@@ -13,7 +14,7 @@ var ErrGoDebug = errors.New("it can log traffic or weaken cryptography")
 
 // sensitiveSetting matches whole families of settings, so that it covers those of later Go releases. net/http searches all of GODEBUG for
 // "http2debug=", so "debug" counts anywhere, even in another setting's value.
-var sensitiveSetting = regexp.MustCompile(`debug|^(tls|x509|rsa|crypto|fips140)`)
+var sensitiveSetting = lazyregexp.New(`debug|^(tls|x509|rsa|crypto|fips140)`)
 
 // safeSettings are the members of those families that are Go's default, or stricter. See https://go.dev/doc/godebug.
 var safeSettings = []string{

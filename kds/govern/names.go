@@ -2,8 +2,9 @@ package govern
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // LevelNames is the feature level from which an entry may have a name.
@@ -11,8 +12,8 @@ const LevelNames = 20
 
 // The state machine relies on these patterns, so they never change.
 var (
-	buildName = regexp.MustCompile(`^[a-z][a-z0-9._-]{0,62}$`)
-	likeAnID  = regexp.MustCompile(`^[0-9a-f]{8,}$`)
+	buildName = lazyregexp.New(`^[a-z][a-z0-9._-]{0,62}$`)
+	likeAnID  = lazyregexp.New(`^[0-9a-f]{8,}$`)
 )
 
 // CheckBuildName returns an error unless a text may be the name of an entry. A valid name is safe in a terminal, a shell and a

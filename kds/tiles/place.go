@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 
 	"github.com/claviger/claviger/internal/gateway"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -116,7 +116,7 @@ func (p *Place) openFile(ctx context.Context, name string) (io.ReadCloser, error
 
 func epochDir(epoch uint64) string { return fmt.Sprintf("epoch-%d", epoch) }
 
-var epochForm = regexp.MustCompile(`^epoch-([1-9][0-9]{0,18})$`)
+var epochForm = lazyregexp.New(`^epoch-([1-9][0-9]{0,18})$`)
 
 // readLatestEpoch returns the epoch that the file "latest" names. The result is unverified.
 func (p *Place) readLatestEpoch(ctx context.Context) (uint64, error) {

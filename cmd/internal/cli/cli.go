@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/interrupt"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -173,7 +173,7 @@ func IsStdout(name string) bool {
 }
 
 // holderName matches the holders of 'key inventory' that commands take, and that look like USER:PASSWORD@HOST.
-var holderName = regexp.MustCompile(`^(disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8})?|asked:\S+@[0-9a-f]{8})$`)
+var holderName = lazyregexp.New(`^(disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8})?|asked:\S+@[0-9a-f]{8})$`)
 
 // possibleURLs returns the arguments that may be URLs, whose credentials must be redacted from errors. Of an argument
 // --flag=value, it returns only the value.

@@ -7,11 +7,11 @@ import (
 	"io"
 	"path/filepath"
 	"reflect"
-	"regexp"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -101,7 +101,7 @@ func adviseWhitespace(err error, text []byte) error {
 
 // unquoted matches a line with a value that YAML parses as syntax, such as *.example.org, @daily, or the * of a schedule.
 // Its second group is the offending character.
-var unquoted = regexp.MustCompile("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
+var unquoted = lazyregexp.New("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
 
 // adviseQuotes adds a hint to a syntax error. The hint names the first line whose value needs quotes.
 func adviseQuotes(err error, text []byte) error {

@@ -6,10 +6,10 @@ import (
 	"io/fs"
 	"net/netip"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,9 +24,9 @@ const (
 )
 
 var (
-	namePattern   = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
-	digestPattern = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
-	tmpfsPattern  = regexp.MustCompile(`^((size|nr_inodes)=\d+[kKmMgG%]?|mode=[0-7]+|[ug]id=\d+|exec|noexec|ro|rw|nosuid|nodev|noatime)$`)
+	namePattern   = lazyregexp.New(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
+	digestPattern = lazyregexp.New(`^sha256:[0-9a-f]{64}$`)
+	tmpfsPattern  = lazyregexp.New(`^((size|nr_inodes)=\d+[kKmMgG%]?|mode=[0-7]+|[ug]id=\d+|exec|noexec|ro|rw|nosuid|nodev|noatime)$`)
 )
 
 // Check reports everything that would keep the application from running, with one line for each problem. It does not need the

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -152,4 +152,4 @@ func mayNameFile(pair string) bool {
 }
 
 // plainParameter matches parameter names without escapes. An escape could hide a name from fileParameter.
-var plainParameter = regexp.MustCompile(`^[a-z_]*$`)
+var plainParameter = lazyregexp.New(`^[a-z_]*$`)

@@ -11,13 +11,13 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/workload/stores"
@@ -67,7 +67,7 @@ func (c *Config) loadStoreNote() error {
 }
 
 // fileParameter matches a parameter of a database's URL that names a file.
-var fileParameter = regexp.MustCompile(`[?&](sslrootcert|sslcert|sslkey|passfile|servicefile)=[^&]+`)
+var fileParameter = lazyregexp.New(`[?&](sslrootcert|sslcert|sslkey|passfile|servicefile)=[^&]+`)
 
 // resolveStore makes the relative paths in a database URL absolute, by resolving them against dir. Earlier software releases
 // resolved them against the working directory, so a path is left unchanged if the file exists only there.

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/luks"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -26,7 +26,7 @@ type formatFlags struct {
 	mkfs      string // the type of file system to create; empty for none
 }
 
-var fileSystemType = regexp.MustCompile(`^[a-z][a-z0-9]{1,15}$`)
+var fileSystemType = lazyregexp.New(`^[a-z][a-z0-9]{1,15}$`)
 
 // check validates --mkfs, so that a mistake is found before anything is formatted.
 func (f *formatFlags) check() error {

@@ -7,13 +7,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent/svid"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -30,7 +30,7 @@ const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one fi
 	"for a file, ',merge=LIST' lets a secret NAME.FIELD replace each field that the file LIST names; may be repeated"
 
 // variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
-var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
+var variableName = lazyregexp.New(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
 
 // parseSecrets parses the values of a flag. If asVariables is set, the destinations are environment variables, and
 // NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.

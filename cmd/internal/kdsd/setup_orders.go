@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
@@ -56,7 +56,7 @@ func (d *setupEndpoint) checkOrder(o *manageapi.Order) error {
 }
 
 // recoveryPath matches the paths that a recovery section from the network may name.
-var recoveryPath = regexp.MustCompile(`^(data|old/[a-z0-9-]+)(/[a-z0-9][a-z0-9.-]*){0,2}$`)
+var recoveryPath = lazyregexp.New(`^(data|old/[a-z0-9-]+)(/[a-z0-9][a-z0-9.-]*){0,2}$`)
 
 // checkConfig validates a configuration that arrives over the network. It may name only the files that the setup
 // endpoint manages, and no servers except other nodes and a source of collateral.

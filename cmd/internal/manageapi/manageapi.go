@@ -9,9 +9,9 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"regexp"
 	"time"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -58,9 +58,9 @@ const recoveryFilePattern = `(roots-[0-9a-f-]{1,64}\.wrapped|final-[0-9a-f]{64}\
 // Readable matches the files that operators can download, and Writable those that they can upload to the setup endpoint.
 // The node's own archives, wrapped roots and shares are not writable.
 var (
-	Readable = regexp.MustCompile(`^(cluster\.json|data/(` + recoveryFilePattern + `|shares(-[0-9]{1,20})?/share-[0-9]{1,3}-[0-9a-f]{8}\.age|` +
+	Readable = lazyregexp.New(`^(cluster\.json|data/(` + recoveryFilePattern + `|shares(-[0-9]{1,20})?/share-[0-9]{1,3}-[0-9a-f]{8}\.age|` +
 		`genesis/genesis-(statement|approvals)\.json|recovery/recovery-(request|report)\.json))$`)
-	Writable = regexp.MustCompile(`^(old/[a-z0-9-]{1,32}/(` + recoveryFilePattern + `|receipt-[0-9a-f]{16}\.json)|data/recovery/recovery-(shares|approvals)\.json)$`)
+	Writable = lazyregexp.New(`^(old/[a-z0-9-]{1,32}/(` + recoveryFilePattern + `|receipt-[0-9a-f]{16}\.json)|data/recovery/recovery-(shares|approvals)\.json)$`)
 )
 
 // State is the phase that a node is in.

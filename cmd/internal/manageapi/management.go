@@ -1,8 +1,7 @@
 package manageapi
 
 import (
-	"regexp"
-
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,7 +51,7 @@ const (
 )
 
 // LogName matches the names of log files. A file only grows, and the next one has a higher number.
-var LogName = regexp.MustCompile(`^[0-9]{8}\.log$`)
+var LogName = lazyregexp.New(`^[0-9]{8}\.log$`)
 
 // Stage is a request to validate and write files, without restarting anything. Files that it does not name are left
 // unchanged.

@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 	"unicode/utf8"
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/python"
 )
 
@@ -105,11 +105,11 @@ func (b *Bundle) legacyFlags() (flags legacyFlags) {
 	return flags
 }
 
-var exportName = regexp.MustCompile(`^[A-Za-z_$][A-Za-z0-9_$]{0,127}$`)
+var exportName = lazyregexp.New(`^[A-Za-z_$][A-Za-z0-9_$]{0,127}$`)
 
 // moduleSyntax matches statements that only an ES module can contain. It is used only to choose between two error
 // messages.
-var moduleSyntax = regexp.MustCompile(`(?m)^\s*(export|import)\b`)
+var moduleSyntax = lazyregexp.New(`(?m)^\s*(export|import)\b`)
 
 // Load evaluates a bundle and returns its program. Host calls are disabled during the evaluation: kv, fetch and the
 // project's keys throw exceptions, and the clock reports the epoch. So the snapshot contains nothing that later calls

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"net"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -40,9 +40,9 @@ func parseURL(text string) (*pgxpool.Config, error) {
 }
 
 var (
-	passwordKey = regexp.MustCompile(`(?i)password\s*=`)
+	passwordKey = lazyregexp.New(`(?i)password\s*=`)
 	// textParameter matches the parameters whose values may legitimately contain an @.
-	textParameter = regexp.MustCompile(
+	textParameter = lazyregexp.New(
 		`^(user|password|dbname|database|host|options|(fallback_)?application_name|passfile|service(file)?|ssl\w+|krb\w+|role|search_path)=`)
 )
 

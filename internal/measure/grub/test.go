@@ -4,9 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // test is the command [, whose last argument is then ]. GRUB reads its arguments from left to right: -a binds tighter than -o.
@@ -115,7 +116,7 @@ func compare(a, operator, b string) (holds, known bool) {
 }
 
 // leadingNumber is one as C writes it, at the start of a text.
-var leadingNumber = regexp.MustCompile(`^-?(0x[0-9a-fA-F]+|0[0-7]+|[1-9][0-9]*)`)
+var leadingNumber = lazyregexp.New(`^-?(0x[0-9a-fA-F]+|0[0-7]+|[1-9][0-9]*)`)
 
 // leading is the number that a text begins with, or 0.
 func leading(s string) int64 {

@@ -13,22 +13,22 @@ import (
 	"maps"
 	"os"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
 var (
-	testName      = regexp.MustCompile(`^(test_.*|.*_test)\.py$`)
-	nativeLibrary = regexp.MustCompile(`\.(so(\.[0-9]+)*|pyd|dylib|dll)$`)
+	testName      = lazyregexp.New(`^(test_.*|.*_test)\.py$`)
+	nativeLibrary = lazyregexp.New(`\.(so(\.[0-9]+)*|pyd|dylib|dll)$`)
 	// nativeModule matches a native module of a package, such as _speedups.cpython-313-x86_64-linux-gnu.so. The first group is the module's
 	// path without any extension.
-	nativeModule = regexp.MustCompile(`^(packages/(?:.*/)?\w+)(\.[\w-]+)?\.(so|pyd)$`)
+	nativeModule = lazyregexp.New(`^(packages/(?:.*/)?\w+)(\.[\w-]+)?\.(so|pyd)$`)
 	// excluded matches the files and folders that are never part of a bundle.
-	excluded = regexp.MustCompile(`(^|/)(\.[^/]+|__pycache__)$|^(build|node_modules|typings|packages/bin)$|\.dist-info/(RECORD|INSTALLER|REQUESTED|direct_url\.json)$`)
+	excluded = lazyregexp.New(`(^|/)(\.[^/]+|__pycache__)$|^(build|node_modules|typings|packages/bin)$|\.dist-info/(RECORD|INSTALLER|REQUESTED|direct_url\.json)$`)
 )
 
 // maxReadBytes limits how much is read. It exceeds the size of a bundle, to allow for tests and for CRLF line endings.

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -12,14 +11,15 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 var (
 	// entryStart matches the start of an entry of a document. The tokens of a constraint are in capitals, and have no braces.
-	entryStart = regexp.MustCompile(`^\s*(- +)?(name: |([a-z_]+: +)?\{)`)
+	entryStart = lazyregexp.New(`^\s*(- +)?(name: |([a-z_]+: +)?\{)`)
 	// labelPattern matches what was meant as a name or an id. A longer word may be a measurement.
-	labelPattern = regexp.MustCompile(`^[^\s:{]{1,63}$`)
+	labelPattern = lazyregexp.New(`^[^\s:{]{1,63}$`)
 )
 
 const whereToFindBuild = "Pass a name or an id from 'claviger policy show POLICY'. You can also quote an entry of its --document"

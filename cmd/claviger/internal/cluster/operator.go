@@ -9,7 +9,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"regexp"
 	"strings"
 
 	"filippo.io/age"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds"
 )
 
@@ -137,7 +137,7 @@ func (o *operatorKeys) write(w io.Writer) {
 
 // wrappedRecipient matches the row "recipient age1…" in the output of 'cluster operator-key'. The match includes any words
 // after it that could be its continuation, because they have only characters of the Bech32 alphabet.
-var wrappedRecipient = regexp.MustCompile(`(?m)recipient\s+age1[0-9a-z]+(\s+[02-9ac-hj-np-z]+)*[ \t\r]*$`)
+var wrappedRecipient = lazyregexp.New(`(?m)recipient\s+age1[0-9a-z]+(\s+[02-9ac-hj-np-z]+)*[ \t\r]*$`)
 
 // maxWrappedRow is how many bytes of a match unwrapRecipient examines.
 const maxWrappedRow = 8 << 10

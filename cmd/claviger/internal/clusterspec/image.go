@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -55,7 +55,7 @@ type Pins struct {
 }
 
 // measurementToken matches the names of the tokens that identify code.
-var measurementToken = regexp.MustCompile(`^(C|TD|SNP|NITROTPM|RTMR\d|(NITROTPM_)?PCR\d+)$`)
+var measurementToken = lazyregexp.New(`^(C|TD|SNP|NITROTPM|RTMR\d|(NITROTPM_)?PCR\d+)$`)
 
 // measurementsOf returns the values of the tokens in a canonical constraint that identify code, by token name.
 func measurementsOf(constraint string) map[string]string {
@@ -126,7 +126,7 @@ func readMeasurements(s *cli.Streams, dir, file string) (map[string]string, erro
 	return measured, nil
 }
 
-var hexDigits = regexp.MustCompile(`^[0-9a-fA-F]+$`)
+var hexDigits = lazyregexp.New(`^[0-9a-fA-F]+$`)
 
 // tokenNameOf returns the name that a measurement register has in constraints.
 func tokenNameOf(register string) string {

@@ -5,12 +5,12 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // A key node's address contains its peer port. Its other ports are at fixed offsets above the peer port.
@@ -34,7 +34,7 @@ type Machine struct {
 	Functions bool
 }
 
-var hostName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,200}$`)
+var hostName = lazyregexp.New(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,200}$`)
 
 // SplitAddress splits HOST or HOST:PORT. It returns an empty host if the address is malformed, or if other machines
 // could not connect to it.

@@ -4,16 +4,16 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // similarName matches the lower-case names of a cluster.yaml that a person, an editor or a merge tool has renamed.
-var similarName = regexp.MustCompile(`^[.#_ ]*cluster.*\.ya?ml`)
+var similarName = lazyregexp.New(`^[.#_ ]*cluster.*\.ya?ml`)
 
 // signsOfSpec are the patterns of files that show that a folder once had a cluster.yaml, because only commands that use a
 // cluster.yaml write them, or have written them in an earlier release.

@@ -7,13 +7,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Limits of all copies together.
@@ -23,7 +23,7 @@ const (
 )
 
 // omittedName matches what no copy has, at any depth.
-var omittedName = regexp.MustCompile(`^(` + strings.Join([]string{
+var omittedName = lazyregexp.New(`^(` + strings.Join([]string{
 	`\.git|claviger-dev`,
 	`\.envrc|.*\.env#?|\.env[._-].*`,
 	`(docker-)?compose([._-].*)?\.ya?ml`, // those of other environments may have literal passwords

@@ -8,20 +8,21 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 var (
-	timeZonePath = regexp.MustCompile(`^/(etc/(localtime|timezone|TZ)|usr/share/zoneinfo(/.*)?)$`)
+	timeZonePath = lazyregexp.New(`^/(etc/(localtime|timezone|TZ)|usr/share/zoneinfo(/.*)?)$`)
 	// systemPath matches what a service mounts to reach its host. An empty volume is no substitute for that.
-	systemPath = regexp.MustCompile(`^/(|etc|usr|var|var/log|home)$|\.sock(et)?$|` +
+	systemPath = lazyregexp.New(`^/(|etc|usr|var|var/log|home)$|\.sock(et)?$|` +
 		`^/(proc|sys|dev|run|boot|lib|s?bin|usr/(s?bin|lib|share)|etc/(ssl|pki)|var/run|var/lib/docker|tmp/\.X11-unix)(/|$)`)
-	nameOfFile    = regexp.MustCompile(`[^/]\.[A-Za-z]\w+$|/[A-Z][a-z]+file$|/\.(env|ht\w+|\w+rc)$`)
-	unsafeInNames = regexp.MustCompile(`[^A-Za-z0-9]+`)
+	nameOfFile    = lazyregexp.New(`[^/]\.[A-Za-z]\w+$|/[A-Z][a-z]+file$|/\.(env|ht\w+|\w+rc)$`)
+	unsafeInNames = lazyregexp.New(`[^A-Za-z0-9]+`)
 
 	// placeholders keep an empty folder in Git.
 	placeholders = []string{".gitkeep", ".gitignore", ".keep"}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/loader"
@@ -13,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -225,7 +225,7 @@ func (p *Project) filterValue(value any, at position) (any, bool) {
 	return value, true
 }
 
-var leadingWorkingDir = regexp.MustCompile(`^\$(?:PWD|\{PWD(?::?-\.)?\})([/:]|$)`)
+var leadingWorkingDir = lazyregexp.New(`^\$(?:PWD|\{PWD(?::?-\.)?\})([/:]|$)`)
 
 // replaceWorkingDir reads ${PWD}/conf as ./conf, so that the lock file does not depend on the place of the checkout.
 func (p *Project) replaceWorkingDir(value string, at position) string {

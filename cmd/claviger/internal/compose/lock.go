@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 	movedTagsTimeout = 5 * time.Second
 )
 
-var digestPattern = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
+var digestPattern = lazyregexp.New(`^sha256:[0-9a-f]{64}$`)
 
 // lockFile has all that a build takes from outside the committed files.
 type lockFile struct {

@@ -2,40 +2,40 @@ package compose
 
 import (
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/secretscan"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // These patterns catch the usual accidents. They cannot recognize every secret.
 var (
-	secretName = regexp.MustCompile(`(?i)PASSWORD|PASSWD|PASSPHRASE|SECRET|CREDENTIAL|(TOKEN|(^|_|DB|REQUIRE)PASS|_PWD|_PW)($|_)|` +
+	secretName = lazyregexp.New(`(?i)PASSWORD|PASSWD|PASSPHRASE|SECRET|CREDENTIAL|(TOKEN|(^|_|DB|REQUIRE)PASS|_PWD|_PW)($|_)|` +
 		`(API|APP|ACCESS|AUTH|PRIVATE|ENCRYPTION|MASTER|SIGNING|LICENSE|JWT)_?KEY`)
-	nameOfLocation = regexp.MustCompile(`(?i)_(FILE|PATH|DIR)$`)
-	harmlessValue  = regexp.MustCompile(`(?i)^(|yes|no|true|false|on|off|0|1|/run/secrets/.*)$`)
+	nameOfLocation = lazyregexp.New(`(?i)_(FILE|PATH|DIR)$`)
+	harmlessValue  = lazyregexp.New(`(?i)^(|yes|no|true|false|on|off|0|1|/run/secrets/.*)$`)
 	// nameOfSetting matches a setting about a password, such as PASSWORD_MIN_LENGTH.
-	nameOfSetting = regexp.MustCompile(`(?i)_(URL|URI|ENDPOINT|LENGTH|SECONDS|MINUTES|HOURS|DAYS|TTL|LIFETIME|TIMEOUT|VALIDITY|EXPIR[A-Z]+(_IN)?|` +
+	nameOfSetting = lazyregexp.New(`(?i)_(URL|URI|ENDPOINT|LENGTH|SECONDS|MINUTES|HOURS|DAYS|TTL|LIFETIME|TIMEOUT|VALIDITY|EXPIR[A-Z]+(_IN)?|` +
 		`TYPE|METHOD|ALGORITHM|ROUNDS|ITERATIONS|ENABLED|REQUIRED|POLICY|PROVIDER)$`)
 
 	// These are wrong more often, so they only cause warnings.
-	doubtfulName    = regexp.MustCompile(`(?i)(KEYS?|_AUTH|SALT|PEPPER|MNEMONIC|SEED|PW|[^Y]PASS)$`)
-	nameOfPublicKey = regexp.MustCompile(`(?i)PUB(LIC|LISHABLE)?_?KEY|GPG|PGP`)
-	doubtfulURL     = regexp.MustCompile(`\w+://[^\s/:]+:[^\s/@$\x00]+@`) // with an email address as the user
+	doubtfulName    = lazyregexp.New(`(?i)(KEYS?|_AUTH|SALT|PEPPER|MNEMONIC|SEED|PW|[^Y]PASS)$`)
+	nameOfPublicKey = lazyregexp.New(`(?i)PUB(LIC|LISHABLE)?_?KEY|GPG|PGP`)
+	doubtfulURL     = lazyregexp.New(`\w+://[^\s/:]+:[^\s/@$\x00]+@`) // with an email address as the user
 
 	// In each of these, the first group names the password, and the second is its value.
-	embeddedPasswords = []*regexp.Regexp{
-		regexp.MustCompile(`(\w+://)[^\s/:@]*:([^\s/@$\x00][^\s/@\x00]*)@`),
-		regexp.MustCompile(`(\w+:)` + literalWord + `@tcp\(`), // Go's driver for MySQL
-		regexp.MustCompile(`(?i)([\w.-]*(?:password|passwd|requirepass|secret|token|api[_-]?key)|[;_]pwd)["']?(?: ?= ?|: )` + literalWord),
-		regexp.MustCompile(`(?i)(--[\w-]*(?:password|pass|secret|token|api-key)|requirepass|masterauth) +["']?([^\s"'$\x00\x60-]+)`),
-		regexp.MustCompile(`(?i)(Authorization): (?:Basic|Bearer) ` + literalWord),
+	embeddedPasswords = []*lazyregexp.Regexp{
+		lazyregexp.New(`(\w+://)[^\s/:@]*:([^\s/@$\x00][^\s/@\x00]*)@`),
+		lazyregexp.New(`(\w+:)` + literalWord + `@tcp\(`), // Go's driver for MySQL
+		lazyregexp.New(`(?i)([\w.-]*(?:password|passwd|requirepass|secret|token|api[_-]?key)|[;_]pwd)["']?(?: ?= ?|: )` + literalWord),
+		lazyregexp.New(`(?i)(--[\w-]*(?:password|pass|secret|token|api-key)|requirepass|masterauth) +["']?([^\s"'$\x00\x60-]+)`),
+		lazyregexp.New(`(?i)(Authorization): (?:Basic|Bearer) ` + literalWord),
 		// The usual health checks have short flags.
-		regexp.MustCompile(`\b(mysql|mariadb)` + sameCommand + ` -p` + literalWord),
-		regexp.MustCompile(`\b(redis-cli|valkey-cli)` + sameCommand + ` -a +` + literalWord),
-		regexp.MustCompile(`\b(curl)` + sameCommand + ` (?:-u|--user) +[^\s:]+:` + literalWord),
+		lazyregexp.New(`\b(mysql|mariadb)` + sameCommand + ` -p` + literalWord),
+		lazyregexp.New(`\b(redis-cli|valkey-cli)` + sameCommand + ` -a +` + literalWord),
+		lazyregexp.New(`\b(curl)` + sameCommand + ` (?:-u|--user) +[^\s:]+:` + literalWord),
 	}
 )
 

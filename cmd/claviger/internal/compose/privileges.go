@@ -1,16 +1,16 @@
 package compose
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // pingCommand matches a script or an argument that calls the program ping.
-var pingCommand = regexp.MustCompile(`(^|[;&|(\n])\s*(\S*/)?(busybox\s+)?ping6?(\s|$)`)
+var pingCommand = lazyregexp.New(`(^|[;&|(\n])\s*(\S*/)?(busybox\s+)?ping6?(\s|$)`)
 
 // warnOfSetuidHelpers names the programs with which a service's user could become root under Docker.
 func (p *Project) warnOfSetuidHelpers(s *service, image *images.Image, helpers []string) {

@@ -4,19 +4,19 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/loader"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 const maxLogReaders = 64
 
 // literalKeyPattern tells a key from the name of a file. It includes private keys, so that no message quotes one as a path.
-var literalKeyPattern = regexp.MustCompile(`^\s*(ssh|ecdsa|sk)-\S+\s|PRIVATE KEY`)
+var literalKeyPattern = lazyregexp.New(`^\s*(ssh|ecdsa|sk)-\S+\s|PRIVATE KEY`)
 
 // translateLogReaders returns the keys of x-claviger.log_readers, in a form that does not depend on how they were saved.
 func (p *Project) translateLogReaders() (keys []string) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"math"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // service is what the Compose file says about a service. withImage adds the defaults of its image.
@@ -72,10 +72,10 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 }
 
 // harmlessSecurityOption matches what holds for every container anyway. A guest has neither AppArmor nor SELinux.
-var harmlessSecurityOption = regexp.MustCompile(`^(no-new-privileges([:=]true)?|apparmor[:=]unconfined|label[:=]disable)$`)
+var harmlessSecurityOption = lazyregexp.New(`^(no-new-privileges([:=]true)?|apparmor[:=]unconfined|label[:=]disable)$`)
 
 // tuningSysctl matches the settings that only affect performance, IPv6, or low ports, which any user of a container may bind.
-var tuningSysctl = regexp.MustCompile(`^net\.(core\.somaxconn|ipv6\.conf\.\w+\.disable_ipv6|` +
+var tuningSysctl = lazyregexp.New(`^net\.(core\.somaxconn|ipv6\.conf\.\w+\.disable_ipv6|` +
 	`ipv4\.(ip_unprivileged_port_start|ip_local_port_range|tcp_(keepalive_\w+|max_syn_backlog|syncookies|tw_reuse|fin_timeout)))$`)
 
 // checkValues judges the keys that a guest supports only with some values.

@@ -3,18 +3,18 @@ package compose
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // maxNesting bounds defaults within defaults, as in ${A:-${B:-c}}.
 const maxNesting = 8
 
 var (
-	plainReference  = regexp.MustCompile(`^\$([A-Za-z_]\w*)`)
-	bracedReference = regexp.MustCompile(`(?s)^([A-Za-z_]\w*)(?:(:?[-+?])(.*))?$`)
+	plainReference  = lazyregexp.New(`^\$([A-Za-z_]\w*)`)
+	bracedReference = lazyregexp.New(`(?s)^([A-Za-z_]\w*)(?:(:?[-+?])(.*))?$`)
 
 	// errReference does not quote the text, which may be a password.
 	errReference = errors.New("a reference to a variable is malformed; write ${NAME} or ${NAME:-DEFAULT}, and $$ for a dollar sign")

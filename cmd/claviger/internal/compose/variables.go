@@ -5,18 +5,18 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/dotenv"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // marker encloses the number of a hidden reference. No argument or variable of a process can contain it.
 const marker = "\x00"
 
-var hiddenReference = regexp.MustCompile(marker + `(\d+)` + marker)
+var hiddenReference = lazyregexp.New(marker + `(\d+)` + marker)
 
 // maxExpanded bounds the bytes that variables and env files add to a project, counted for each use.
 const maxExpanded = 16 << 20

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -23,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -192,7 +192,7 @@ func (r *consoleReader) getProjects(req *http.Request) (any, error) {
 }
 
 // takesCluster matches the commands of findings that need the console's own --cluster and --sim.
-var takesCluster = regexp.MustCompile(`^claviger (cluster (status|may-stop|moves|quotas)|key|policy|repair)\b`)
+var takesCluster = lazyregexp.New(`^claviger (cluster (status|may-stop|moves|quotas)|key|policy|repair)\b`)
 
 // getFindings returns the list of problems, based on the most recent observations. It sends no requests itself.
 func (r *consoleReader) getFindings(*http.Request) (any, error) {
@@ -348,7 +348,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 	return out, nil
 }
 
-var sshKey = regexp.MustCompile(`\S+ AAAA[\w+/=]{40,}`)
+var sshKey = lazyregexp.New(`\S+ AAAA[\w+/=]{40,}`)
 
 // showFingerprints replaces the SSH keys in lines by their fingerprints. The page truncates long words, and all keys of one
 // type have the same beginning, so they would look identical.

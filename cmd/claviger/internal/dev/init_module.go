@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/buildinfo"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -33,7 +33,7 @@ const checkoutAdvice = "To use a checkout of it, run 'go mod edit -replace " + o
 
 // fetchableVersion matches a version that the go command can download: a release, or a commit that was built without
 // local changes.
-var fetchableVersion = regexp.MustCompile(`^v[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$`)
+var fetchableVersion = lazyregexp.New(`^v[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$`)
 
 // ownSource returns where the sources of this binary are: either the directory of a checkout, or a version of the
 // module. Both results are empty if that is unknown.

@@ -10,7 +10,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"golang.org/x/mod/modfile"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 )
@@ -49,7 +49,7 @@ func isUsersModule(dir string) bool {
 }
 
 // openCall matches a call of claviger.Open with a literal name, outside comments.
-var openCall = regexp.MustCompile(`(?m)^[^/\n]*\bclaviger\.Open\(.*, "([a-z0-9_-]+)"\)`)
+var openCall = lazyregexp.New(`(?m)^[^/\n]*\bclaviger\.Open\(.*, "([a-z0-9_-]+)"\)`)
 
 // openedName returns the name that the Go files in dir pass to claviger.Open, or "" if it finds none.
 func openedName(dir string) string {

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
 	composeenv "github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/sirupsen/logrus"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -26,12 +26,12 @@ const (
 )
 
 var (
-	lineNumber = regexp.MustCompile(`^failed to read : (line \d+)`)
+	lineNumber = lazyregexp.New(`^failed to read : (line \d+)`)
 
 	composeSyntax = syntax{
-		name:       regexp.MustCompile(`^[\pL\pN_.\[\]-]+$`),
+		name:       lazyregexp.New(`^[\pL\pN_.\[\]-]+$`),
 		nameAdvice: `a name has only letters, digits, "_", ".", "-", "[" and "]"`,
-		separator:  regexp.MustCompile(`=|:[ \t]`),
+		separator:  lazyregexp.New(`=|:[ \t]`),
 	}
 )
 

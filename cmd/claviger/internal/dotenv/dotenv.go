@@ -13,11 +13,11 @@ package dotenv
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -42,24 +42,24 @@ const dollarNote = "has a $ that other tools expand; nothing is expanded here"
 
 // syntax says what may precede a value.
 type syntax struct {
-	name, separator *regexp.Regexp
+	name, separator *lazyregexp.Regexp
 	nameAdvice      string
 }
 
 var (
 	shellSyntax = syntax{
-		name:       regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`),
+		name:       lazyregexp.New(`^[A-Za-z_][A-Za-z0-9_.-]*$`),
 		nameAdvice: `a name begins with a letter or "_", and has only ASCII letters, digits, "_", "." and "-"`,
-		separator:  regexp.MustCompile(`=`),
+		separator:  lazyregexp.New(`=`),
 	}
 
 	lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 	escapes  = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\\`, `\`, `\"`, `"`, `\$`, `$`)
 
-	commentStart      = regexp.MustCompile(`[` + blanks + `]#`)
-	variableReference = regexp.MustCompile(`(^|[^\\])\$[A-Za-z_(]`)
-	singleEscapes     = strings.NewReplacer(`\\`, `\`, `\'`, `'`)       // the escapes that python-dotenv writes in single quotes
-	pythonEscape      = regexp.MustCompile(`(^|[^\\])(\\\\)*\\['abfv]`) // escapes in double quotes that only python-dotenv expands
+	commentStart      = lazyregexp.New(`[` + blanks + `]#`)
+	variableReference = lazyregexp.New(`(^|[^\\])\$[A-Za-z_(]`)
+	singleEscapes     = strings.NewReplacer(`\\`, `\`, `\'`, `'`)   // the escapes that python-dotenv writes in single quotes
+	pythonEscape      = lazyregexp.New(`(^|[^\\])(\\\\)*\\['abfv]`) // escapes in double quotes that only python-dotenv expands
 )
 
 // Resembles reports whether raw is probably a whole .env file: it parses, and has an upper-case name with a value. A

@@ -8,12 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/internal/azure"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 )
 
@@ -194,8 +194,8 @@ func parseSerializedPCRs(raw []byte) banks {
 }
 
 var (
-	bankLine = regexp.MustCompile(`^(\w+) *:$`)
-	pcrLine  = regexp.MustCompile(`^(\d+) *: *(\S+)$`)
+	bankLine = lazyregexp.New(`^(\w+) *:$`)
+	pcrLine  = lazyregexp.New(`^(\d+) *: *(\S+)$`)
 )
 
 // parseTextPCRs parses PCR values in JSON, or in the YAML that tpm2_pcrread and tpm2_quote print.

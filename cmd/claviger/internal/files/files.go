@@ -9,12 +9,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Output is a file that a command writes when it finishes. The command opens it first, so that a missing directory or a
@@ -29,7 +29,7 @@ type Output struct {
 const reservedSpace = 64 << 10
 
 // descriptorName matches the names of a process's open file descriptors.
-var descriptorName = regexp.MustCompile(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
+var descriptorName = lazyregexp.New(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
 
 // Open prepares to write a file. It returns nil for the empty name. An existing file is unchanged until Write.
 // It refuses a broken link, whose target may be on a volume that is not mounted.

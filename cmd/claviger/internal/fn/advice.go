@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -51,7 +51,7 @@ func (f *fnFlags) withAdvice(s *cli.Streams, err error) error {
 
 // refusedOrigin matches the message with which the runtime blocks a function's request to a server. It must be
 // recognised by its text, because it reaches the CLI only inside an exception or a log line.
-var refusedOrigin = regexp.MustCompile("(https?://[^\\s,]+)(, to which \\S+ redirects,)? has no [^\\n]*`fetch\\.(plain|private)`")
+var refusedOrigin = lazyregexp.New("(https?://[^\\s,]+)(, to which \\S+ redirects,)? has no [^\\n]*`fetch\\.(plain|private)`")
 
 // fetchAdvice looks in an error message or log line for an origin that the runtime has blocked, and returns the 'claviger dev'
 // flag that allows it. It returns "" if there is none, or if the cluster is not simulated, because on a real host the

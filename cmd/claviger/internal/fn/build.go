@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 func fnBuildCommand(s *cli.Streams) *cobra.Command {
@@ -100,7 +100,7 @@ type fnCode struct {
 
 // codeFileName matches the names of code files. A bundle outside the project's folder must have such a name. Otherwise
 // a project from an untrusted author could name any file on the machine that deploys it.
-var codeFileName = regexp.MustCompile(`(?i)\.([cm]?[jt]s|[jt]sx|wasm)$`)
+var codeFileName = lazyregexp.New(`(?i)\.([cm]?[jt]s|[jt]sx|wasm)$`)
 
 // loadCode returns the code of a project. A bundle without imports is returned byte for byte as it is in its file. All
 // other JavaScript and TypeScript is built first.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
@@ -270,7 +270,7 @@ func tracedLogs(t *bundle.Trace, lines []engine.LogLine) []engine.LogLine {
 
 // unicodeEscape matches an escape sequence of the form \uXXXX. cli.Plain writes terminal control characters in this
 // form, but a log line can also contain such text literally.
-var unicodeEscape = regexp.MustCompile(`\\(u[0-9a-fA-F]{4})`)
+var unicodeEscape = lazyregexp.New(`\\(u[0-9a-fA-F]{4})`)
 
 // printLogs prints log lines unambiguously. In the output, \uXXXX always stands for one character, so the backslash of
 // a literal \uXXXX is itself escaped. Continuation lines are indented, so that they cannot pass for separate log lines.

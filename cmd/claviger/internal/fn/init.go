@@ -11,7 +11,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +24,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
@@ -98,7 +98,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 }
 
 // plainPath matches paths that need no quoting in a shell.
-var plainPath = regexp.MustCompile(`^[A-Za-z0-9_.][A-Za-z0-9_./-]*$`)
+var plainPath = lazyregexp.New(`^[A-Za-z0-9_.][A-Za-z0-9_./-]*$`)
 
 // simFlag returns the --sim flag for the commands that 'fn init' suggests. It names the newest simulated world in a
 // subdirectory of the working directory, and is empty if commands find a world without the flag. Paths that need

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pack"
 )
@@ -160,7 +160,7 @@ func (c *fnCode) writePython(dir string) (string, error) {
 
 // pythonFrame matches a traceback frame in the project's own files, which have relative paths. It captures the file and
 // the line.
-var pythonFrame = regexp.MustCompile(`(?m)^  File "([^"/][^"]*)", line ([0-9]+)`)
+var pythonFrame = lazyregexp.New(`(?m)^  File "([^"/][^"]*)", line ([0-9]+)`)
 
 // pythonLocation returns "file:line" for the innermost frame of a Python traceback that is in the project. It returns
 // "" if there is no such frame.

@@ -6,11 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/python"
 )
 
@@ -30,13 +30,13 @@ def call_as(caller: str, function: str, *args: object) -> Any:
 
 var (
 	// runnerFrames matches the traceback frames of the test runner and of the standard modules that it uses.
-	runnerFrames = regexp.MustCompile(`(?m)^  File "(\.claviger/|/lib/python[0-9.]+/(unittest/|asyncio/|contextlib\.py)).*\n`)
+	runnerFrames = lazyregexp.New(`(?m)^  File "(\.claviger/|/lib/python[0-9.]+/(unittest/|asyncio/|contextlib\.py)).*\n`)
 
 	// A file was probably meant to hold tests if its name matches almostTestFile but not packageOrAsset, and its content
 	// matches testDefinition.
-	almostTestFile = regexp.MustCompile(`(^|/)(test[^/]*|[^/]*_tests)\.py$`)
-	packageOrAsset = regexp.MustCompile(`^(packages|assets)/`)
-	testDefinition = regexp.MustCompile(`(?m)^\s*(async )?def test_`)
+	almostTestFile = lazyregexp.New(`(^|/)(test[^/]*|[^/]*_tests)\.py$`)
+	packageOrAsset = lazyregexp.New(`^(packages|assets)/`)
+	testDefinition = lazyregexp.New(`(?m)^\s*(async )?def test_`)
 )
 
 // testFiles returns the sorted names of the test files. It includes misnamed test files, which runPython reports as

@@ -6,20 +6,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // These patterns match file names.
 var (
-	moduleSource = regexp.MustCompile(`\.(go|rs|c|cc|cpp|h|zig|wat)$|^(go\.mod|Cargo\.toml|build\.sh)$`)  // the sources of a WebAssembly module
-	scriptSource = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx)$`)                                           // the sources of a JavaScript bundle
-	anySource    = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx|py|wasm)$|^(package.*\.json|project\.yaml)$`) // all inputs of a project's build
-	testSource   = regexp.MustCompile(`[._]test\.[a-z]+$|^test_`)                                         // tests
+	moduleSource = lazyregexp.New(`\.(go|rs|c|cc|cpp|h|zig|wat)$|^(go\.mod|Cargo\.toml|build\.sh)$`)  // the sources of a WebAssembly module
+	scriptSource = lazyregexp.New(`\.([cm]?[jt]s|[jt]sx)$`)                                           // the sources of a JavaScript bundle
+	anySource    = lazyregexp.New(`\.([cm]?[jt]s|[jt]sx|py|wasm)$|^(package.*\.json|project\.yaml)$`) // all inputs of a project's build
+	testSource   = lazyregexp.New(`[._]test\.[a-z]+$|^test_`)                                         // tests
 )
 
 // maxSearched is the maximum number of directory entries that newerSource examines.
@@ -27,7 +27,7 @@ const maxSearched = 10000
 
 // newerSource returns the path of a project file whose name matches the pattern, and that is newer than outputFile by more
 // than the grace period. It ignores tests, and returns "" if there is no such file.
-func (f *fnFlags) newerSource(pattern *regexp.Regexp, outputFile string, grace time.Duration) (newer string) {
+func (f *fnFlags) newerSource(pattern *lazyregexp.Regexp, outputFile string, grace time.Duration) (newer string) {
 	outputInfo, err := os.Stat(outputFile)
 	if err != nil {
 		return ""

@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
@@ -16,12 +15,13 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/bundle"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // testTimeout is the time limit for one test, including the calls that it makes.
 const testTimeout = time.Minute
 
-var testFile = regexp.MustCompile(`\.test\.(js|mjs|jsx|ts|mts|tsx)$`)
+var testFile = lazyregexp.New(`\.test\.(js|mjs|jsx|ts|mts|tsx)$`)
 
 func fnTestCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags

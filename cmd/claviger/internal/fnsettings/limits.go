@@ -2,13 +2,13 @@ package fnsettings
 
 import (
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Limits is the section "limits" of project.yaml. Time is a duration such as 300s, and the other fields are sizes
@@ -52,7 +52,7 @@ func (l *Limits) Parse(file string) (out client.Limits, err error) {
 	return out, nil
 }
 
-var sizePattern = regexp.MustCompile(`^([0-9]{1,9}) ?([KMG]iB)$`)
+var sizePattern = lazyregexp.New(`^([0-9]{1,9}) ?([KMG]iB)$`)
 
 // unitShift maps each unit of sizePattern to its power of two.
 var unitShift = map[string]int{"KiB": 10, "MiB": 20, "GiB": 30}

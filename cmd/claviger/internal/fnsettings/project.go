@@ -1,9 +1,9 @@
 package fnsettings
 
-import "regexp"
+import "github.com/claviger/claviger/internal/lazyregexp"
 
 // ProjectName matches valid names of projects.
-var ProjectName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,63}$`)
+var ProjectName = lazyregexp.New(`^[a-z0-9][a-z0-9-]{0,63}$`)
 
 // DefaultHost is the URL of the function host that 'claviger dev' and 'claviger sim init' set up.
 const DefaultHost = "http://127.0.0.1:7401"

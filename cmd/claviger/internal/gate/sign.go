@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -140,7 +140,7 @@ func peekAtKey(file string) []byte {
 	return raw
 }
 
-var hexKey = regexp.MustCompile(`^\s*[0-9a-fA-F]{64}\s*$`)
+var hexKey = lazyregexp.New(`^\s*[0-9a-fA-F]{64}\s*$`)
 
 // IsHexKey reports whether a file has one of Claviger's own keys, which ssh-keygen would report as missing.
 func IsHexKey(file string) bool {

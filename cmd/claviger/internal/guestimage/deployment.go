@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/secretadmin"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -78,7 +78,7 @@ func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
 	return d, nil
 }
 
-var policyInConfig = regexp.MustCompile(`(?m)^[^#\n]*(POLICY:[0-9a-f]{64})`)
+var policyInConfig = lazyregexp.New(`(?m)^[^#\n]*(POLICY:[0-9a-f]{64})`)
 
 // readOwnConfig finds the policy in the user's guest.yaml. The build checks the rest of that file with 'claviger-guest --check'.
 func (b *buildFlags) readOwnConfig(file string) (*deployment, error) {

@@ -7,10 +7,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"strings"
 	"time"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -78,7 +79,7 @@ func isInstalled(program string) bool {
 	return err == nil
 }
 
-var virtualizationFlag = regexp.MustCompile(`(?m)^flags\s*:.* (vmx|svm)( |$)`)
+var virtualizationFlag = lazyregexp.New(`(?m)^flags\s*:.* (vmx|svm)( |$)`)
 
 // checkKVM returns the reason why QEMU cannot use KVM, or nil. Some VMs have a /dev/kvm that cannot run an ordinary guest, so
 // the device alone proves nothing.

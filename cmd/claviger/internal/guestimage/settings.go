@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/deploy"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -28,8 +29,8 @@ type settingRule struct {
 }
 
 var (
-	lineEnd     = regexp.MustCompile(`\r\n?|\n`)
-	settingLine = regexp.MustCompile(`^([a-z_]+)\s*=\s*(.+)$`)
+	lineEnd     = lazyregexp.New(`\r\n?|\n`)
+	settingLine = lazyregexp.New(`^([a-z_]+)\s*=\s*(.+)$`)
 )
 
 func readSettingRules() (map[string]settingRule, error) {

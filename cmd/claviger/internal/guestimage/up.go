@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -84,7 +84,7 @@ Arguments after -- are passed to QEMU.` + folderHelp,
 	return cmd
 }
 
-var validImageVersion = regexp.MustCompile(`^[\w.-]{1,64}$`)
+var validImageVersion = lazyregexp.New(`^[\w.-]{1,64}$`)
 
 func (u *upFlags) checkFlags() error {
 	switch {
@@ -139,7 +139,7 @@ func (u *upFlags) run(ctx context.Context) error {
 	return u.boot(ctx, w, dir, forwards)
 }
 
-var notInName = regexp.MustCompile(`[^a-z0-9-]+`)
+var notInName = lazyregexp.New(`[^a-z0-9-]+`)
 
 // nameOfFolder derives the name of a policy from an absolute path. Like deploy/image/boot, it follows links.
 func nameOfFolder(dir string) string {

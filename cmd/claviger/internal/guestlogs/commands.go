@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"regexp"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container/logapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const guestHelp = `
@@ -116,7 +116,7 @@ func completeQuery(query *logapi.Query, services []string, tail string) error {
 }
 
 // colourPattern matches the sequences that only change the look of text. Many servers print them, and they are unreadable when escaped.
-var colourPattern = regexp.MustCompile(`\x1b\[[0-9;]{0,32}m`)
+var colourPattern = lazyregexp.New(`\x1b\[[0-9;]{0,32}m`)
 
 // printEntry begins every line with its source, so that a container cannot imitate another one, or the guest.
 func printEntry(s *cli.Streams, entry logapi.Entry, timestamps bool) error {

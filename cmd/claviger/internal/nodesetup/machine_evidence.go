@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"regexp"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -166,7 +166,7 @@ func nodeConstraintOf(raw []byte, kernelHashes bool) (string, error) {
 // ConfigIDToken matches the MRCONFIGID token, which is removed from the constraints that machines report for a node policy.
 // The host chooses MRCONFIGID and a node never reads it, so pinning it protects nothing, and would exclude a replacement
 // machine that has another value.
-var ConfigIDToken = regexp.MustCompile(` MRCONFIGID:\w+`)
+var ConfigIDToken = lazyregexp.New(` MRCONFIGID:\w+`)
 
 // Write prints the view.
 func (v *NodeView) Write(w io.Writer) {

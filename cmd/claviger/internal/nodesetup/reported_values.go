@@ -2,10 +2,10 @@ package nodesetup
 
 import (
 	"fmt"
-	"regexp"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -15,7 +15,7 @@ const (
 		"so a host may have changed its ACPI tables. Sign only if you can explain the difference"
 )
 
-var rtmr0Token = regexp.MustCompile(`RTMR0:\w+`)
+var rtmr0Token = lazyregexp.New(`RTMR0:\w+`)
 
 // ReportedValueWarnings warns about the values in a new node policy that were taken unchecked from the machines. These
 // values matter, because the node policy decides which code receives the root secrets.

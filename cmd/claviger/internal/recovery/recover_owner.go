@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -35,7 +35,7 @@ func (f *ownerKeys) registerIgnoreJournal(flags *pflag.FlagSet) {
 	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although a journal or the cluster folder contradicts the cluster, its node policy, its machines or its operators")
 }
 
-var ownerLine = regexp.MustCompile(`(?m)^` + files.OwnerComment + `([0-9a-f]{64})\s*$`)
+var ownerLine = lazyregexp.New(`(?m)^` + files.OwnerComment + `([0-9a-f]{64})\s*$`)
 
 // unconfirmedWarning is shown if no journal of a share's owner confirms the cluster.
 const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its node policy, because no journal of yours was found.\n" +

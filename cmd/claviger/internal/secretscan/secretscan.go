@@ -9,7 +9,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Finding completes the sentence "the file has". It never quotes the file, and is empty if nothing was found.
@@ -20,34 +21,34 @@ const PrivateKey Finding = "a private key"
 
 // These recognize the same kinds of key as deploy/image/guest.check, which cannot look into a packed image.
 var (
-	pemKey      = regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY( BLOCK)?-----([ \t\r]*\n|(\\r)?\\n[\w+/]{20})`)
-	ageKey      = regexp.MustCompile(`AGE-SECRET-KEY-(PQ-)?1[A-Z0-9]{58}`)
-	keyFileName = regexp.MustCompile(`(\.p12|\.pfx|dropbear_\w+_host_key)$`)
+	pemKey      = lazyregexp.New(`-----BEGIN [A-Z ]*PRIVATE KEY( BLOCK)?-----([ \t\r]*\n|(\\r)?\\n[\w+/]{20})`)
+	ageKey      = lazyregexp.New(`AGE-SECRET-KEY-(PQ-)?1[A-Z0-9]{58}`)
+	keyFileName = lazyregexp.New(`(\.p12|\.pfx|dropbear_\w+_host_key)$`)
 )
 
 type rule struct {
-	pattern *regexp.Regexp
+	pattern *lazyregexp.Regexp
 	finding Finding
 }
 
 var nameRules = []rule{
-	{regexp.MustCompile(`(/\.envrc|\.env|/\.env[._-][^/]*)$`), "the name of a file with secret variables"},
-	{regexp.MustCompile(`/\.git/config$`), "the settings of a Git repository, whose history is beside it"},
-	{regexp.MustCompile(`/\.(aws/credentials|kube/config|docker/config\.json|vault-token|netrc|pypirc|pgpass|git-credentials)$|` +
+	{lazyregexp.New(`(/\.envrc|\.env|/\.env[._-][^/]*)$`), "the name of a file with secret variables"},
+	{lazyregexp.New(`/\.git/config$`), "the settings of a Git repository, whose history is beside it"},
+	{lazyregexp.New(`/\.(aws/credentials|kube/config|docker/config\.json|vault-token|netrc|pypirc|pgpass|git-credentials)$|` +
 		`/containers/auth\.json$|\.(tfvars|tfstate(\.backup)?)$`), "the name of a file with logins"},
 }
 
 // Each pattern is anchored or begins with a literal, which keeps the search of large images fast.
 var contentRules = []rule{
-	{regexp.MustCompile(`^[0-9a-f]{64}\s*$`), "64 hexadecimal digits, as an operator key of Claviger does"},
-	{regexp.MustCompile(`"format":\s*"claviger/audit-grant/`), "an audit grant"},
-	{regexp.MustCompile(`"seed":\s*"[0-9a-f]{64}",\s*"created"`), "the seed of a simulated world"},
-	{regexp.MustCompile(`claviger(-sealing)?\.[A-Z2-7]{26}`), "a token of Claviger's agent"},
-	{regexp.MustCompile(`:_authToken=[\w-]{20}`), "a token for npm"},
+	{lazyregexp.New(`^[0-9a-f]{64}\s*$`), "64 hexadecimal digits, as an operator key of Claviger does"},
+	{lazyregexp.New(`"format":\s*"claviger/audit-grant/`), "an audit grant"},
+	{lazyregexp.New(`"seed":\s*"[0-9a-f]{64}",\s*"created"`), "the seed of a simulated world"},
+	{lazyregexp.New(`claviger(-sealing)?\.[A-Z2-7]{26}`), "a token of Claviger's agent"},
+	{lazyregexp.New(`:_authToken=[\w-]{20}`), "a token for npm"},
 }
 
 // harmlessName matches templates and checksums.
-var harmlessName = regexp.MustCompile(`(?i)(example|sample|template|\.dist|sha256|sum|hash|digest|/go)(\.env|\.txt)?$`)
+var harmlessName = lazyregexp.New(`(?i)(example|sample|template|\.dist|sha256|sum|hash|digest|/go)(\.env|\.txt)?$`)
 
 // HasPrivateKey reports whether a text contains a private key in the format of PEM, OpenPGP or age.
 func HasPrivateKey(text []byte) bool { return pemKey.Match(text) || ageKey.Match(text) }

@@ -17,13 +17,13 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -72,7 +72,7 @@ func (p Position) CheckReached(epoch, index uint64) error {
 		ErrIncomplete, p.Index, p.Epoch, found)
 }
 
-var topLevelName = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
+var topLevelName = lazyregexp.New(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
 
 // Allows reports whether a snapshot may contain a member with this name. It allows no private key, no program, and no path
 // that leads out of the folder.

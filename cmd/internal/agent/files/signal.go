@@ -12,13 +12,14 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 	forkTime  = 2 * time.Second       // how long a daemon may take between reading its files and forking the process in its pid file
 )
 
-var realUser = regexp.MustCompile(`(?m)^Uid:\s+(\d+)`)
+var realUser = lazyregexp.New(`(?m)^Uid:\s+(\d+)`)
 
 // program is the process that a pid file names.
 //

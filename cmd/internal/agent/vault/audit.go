@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/sealapi"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // withAudit records each request to next in the agent's audit file, before any part of the response is sent.
@@ -42,9 +43,9 @@ func (s *server) withAudit(next http.Handler) http.Handler {
 }
 
 var (
-	keyConfigPath = regexp.MustCompile(`transit/keys/[^/]+/config$`)
+	keyConfigPath = lazyregexp.New(`transit/keys/[^/]+/config$`)
 	// tokenInPath matches tokens of the agent and of Vault, which old clients put into paths such as auth/token/lookup/TOKEN.
-	tokenInPath = regexp.MustCompile(`(?s)^(auth/token/[^/]+/).+|(?:` +
+	tokenInPath = lazyregexp.New(`(?s)^(auth/token/[^/]+/).+|(?:` +
 		regexp.QuoteMeta(vaultTokenPrefix) + `|` + regexp.QuoteMeta(sealingTokenPrefix) + `)[A-Z2-7]{26,}`)
 )
 

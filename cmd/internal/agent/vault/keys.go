@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // The types of transit keys, by Vault's names.
@@ -24,7 +24,7 @@ const (
 	maxDescribedVersions = 256
 )
 
-var keyName = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,128}$`)
+var keyName = lazyregexp.New(`^[A-Za-z0-9_.-]{1,128}$`)
 
 // keyKind holds the settings that Vault would store with a key. The agent stores nothing, so they come from --vault-key.
 type keyKind struct {

@@ -3,10 +3,10 @@ package catalog
 import (
 	"crypto/rand"
 	"encoding/json"
-	"regexp"
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/statefile"
 )
 
@@ -36,7 +36,7 @@ func readInfo(files persist.Files) (i info, raw []byte, err error) {
 	return i, raw, err
 }
 
-var holderID = regexp.MustCompile(`^[a-z0-9]{1,32}$`)
+var holderID = lazyregexp.New(`^[a-z0-9]{1,32}$`)
 
 // Holder returns the name under which approvers see the projects in this directory as a key holder. If there is no name
 // yet, it generates one if create is set, and returns "" otherwise.

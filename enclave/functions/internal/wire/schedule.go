@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/robfig/cron/v3"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Limits of schedules.
@@ -75,7 +76,7 @@ func Timetable(s *Schedule) (cron.Schedule, error) {
 func neverRuns(s cron.Schedule) bool { return s.Next(time.Unix(0, 0).UTC()).IsZero() }
 
 // sundayAsSeven matches an item of the day-of-week field that is 7, or a range that ends with 7.
-var sundayAsSeven = regexp.MustCompile(`^(?:([0-6])-)?7$`)
+var sundayAsSeven = lazyregexp.New(`^(?:([0-6])-)?7$`)
 
 // parseCrontab parses five fields as crontab(5) defines them. The cron library differs from that in two ways, which this
 // function corrects: it accepts only 0 for Sunday, and it has its own rule for combining the two day fields.

@@ -2,8 +2,9 @@ package wire
 
 import (
 	"fmt"
-	"regexp"
 	"time"
+
+	"github.com/claviger/claviger/internal/lazyregexp"
 )
 
 // Limits of a project's secrets.
@@ -37,7 +38,7 @@ type SecretList struct {
 	Secrets []SecretInfo `json:"secrets"`
 }
 
-var secretName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
+var secretName = lazyregexp.New(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 
 // CheckSecret refuses an invalid name or a value that is too large. The error does not quote an invalid name, because the
 // user may have entered the secret value in its place.
