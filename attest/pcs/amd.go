@@ -122,6 +122,8 @@ type EndorserConfig struct {
 
 // Endorser fetches the certificates for the keys of AMD's chips. A certificate is specific to a chip and its firmware. The
 // Endorser caches it indefinitely, because AMD's service issues only one every ten seconds. It is safe for concurrent use.
+//
+// A request that was sent outlives its caller's context, for at most Config.Timeout, so that the next call finds the certificate.
 type Endorser struct {
 	config EndorserConfig
 
@@ -156,13 +158,39 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 		return nil, nil, newError(&attestError{ErrRequest, err}, "update this program")
 	}
 
+	report := *r // the download may outlive this call
+	found, err := e.runLocked(ctx, func() (found snp.Endorsement, err error) {
+		found.Leaf, found.Issuer, err = e.findVCEK(ctx, product, &report)
+		return found, err
+	})
+	return found.Leaf, found.Issuer, err
+}
+
+// runLocked calls find with e.lock held. If ctx ends first, runLocked returns, and find goes on until its current request has ended.
+func (e *Endorser) runLocked(ctx context.Context, find func() (snp.Endorsement, error)) (snp.Endorsement, error) {
 	select {
 	case e.lock <- struct{}{}:
-		defer func() { <-e.lock }()
 	case <-ctx.Done():
-		return nil, nil, amdTimeoutError(ctx)
+		return snp.Endorsement{}, amdTimeoutError(ctx)
 	}
+	var found snp.Endorsement
+	done := make(chan error, 1)
+	go func() {
+		defer func() { <-e.lock }()
+		var err error
+		found, err = find()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return found, err
+	case <-ctx.Done():
+		return snp.Endorsement{}, amdTimeoutError(ctx)
+	}
+}
 
+// findVCEK does the work of Endorse. The caller holds e.lock.
+func (e *Endorser) findVCEK(ctx context.Context, product snp.Product, r *snp.Report) (leaf, issuer []byte, err error) {
 	chainName := "amd-" + string(product) + ".pem"
 	chain, err := e.loadOrFetch(ctx, chainName, e.vcekURL(product, "cert_chain", nil), nil) // checked below, with the leaf
 	if err != nil {
@@ -200,13 +228,17 @@ func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]by
 		return nil, newError(&attestError{ErrRequest, err}, "the host must give the guest the certificate that AMD has issued")
 	}
 
-	select {
-	case e.lock <- struct{}{}:
-		defer func() { <-e.lock }()
-	case <-ctx.Done():
-		return nil, amdTimeoutError(ctx)
-	}
+	report := *r // the download may outlive this call
+	leaf = bytes.Clone(leaf)
+	found, err := e.runLocked(ctx, func() (found snp.Endorsement, err error) {
+		found.Issuer, err = e.findVLEKIssuer(ctx, product, &report, leaf)
+		return found, err
+	})
+	return found.Issuer, err
+}
 
+// findVLEKIssuer does the work of Issuer. The caller holds e.lock.
+func (e *Endorser) findVLEKIssuer(ctx context.Context, product snp.Product, r *snp.Report, leaf []byte) ([]byte, error) {
 	name := "amd-vlek-" + string(product) + ".pem"
 	// Without a Client nothing can be fetched or checked, so sourceURL and check stay empty.
 	var sourceURL string
@@ -342,7 +374,7 @@ func (e *Endorser) loadOrFetch(ctx context.Context, name, sourceURL string, chec
 func (e *Endorser) fetch(ctx context.Context, name, sourceURL string, check func([]byte) error) ([]byte, error) {
 	// The rate limit applies to the certificates of chips. The VCEK chain need not wait.
 	isVCEKChain := check == nil
-	get := e.config.Client.get
+	get := e.getUnpaced
 	if !isVCEKChain {
 		get = e.getPaced
 	}
@@ -368,15 +400,23 @@ func (e *Endorser) fetch(ctx context.Context, name, sourceURL string, check func
 	return raw, nil
 }
 
+// getUnpaced makes a request with retries, which go on when ctx ends.
+func (e *Endorser) getUnpaced(ctx context.Context, d document) (*reply, error) {
+	c := e.config.Client
+	detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.Timeout)
+	defer cancel()
+	return c.get(detached, d)
+}
+
 // getPaced makes at most one request per amdRequestInterval. It retries while the service answers that its rate limit was
-// exceeded, until ctx ends.
+// exceeded, until ctx ends. That end does not cancel a request, because its repetition would cost another interval.
 func (e *Endorser) getPaced(ctx context.Context, d document) (*reply, error) {
 	c := e.config.Client
 	for {
-		if pause.For(ctx, time.Until(e.nextRequest)) != nil {
+		if pause.For(ctx, time.Until(e.nextRequest)) != nil || ctx.Err() != nil {
 			return nil, amdTimeoutError(ctx)
 		}
-		response, err := c.getOnce(ctx, d)
+		response, err := c.getOnce(context.WithoutCancel(ctx), d) // limited by Config.AttemptTimeout
 		e.nextRequest = time.Now().Add(amdRequestInterval)
 		if err == nil {
 			return response, nil

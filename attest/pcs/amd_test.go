@@ -146,6 +146,62 @@ func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 	})
 }
 
+// slowService answers each request after a delay, unless its client gives up.
+type slowService struct {
+	http.Handler
+	delay time.Duration
+}
+
+func (s slowService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	select {
+	case <-time.After(s.delay):
+	case <-r.Context().Done():
+	}
+	s.Handler.ServeHTTP(w, r)
+}
+
+// Each attempt of a start may be shorter than AMD's answer. No request is repeated for that.
+func TestSlowAnswerOfAMDOutlivesTheAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		service, report := newAMD(t, pki, "one")
+		e := pcs.NewEndorser(pcs.EndorserConfig{Client: amdClient(t, pki, slowService{service, 6 * time.Second})})
+		begun := time.Now()
+		for _, want := range []error{pcs.ErrTimeout, pcs.ErrTimeout, nil} {
+			attempt, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			_, _, err := e.Endorse(attempt, report)
+			cancel()
+			if !errors.Is(err, want) {
+				t.Fatalf("after %v: got %v, want %v", time.Since(begun), err, want)
+			}
+		}
+		if took := time.Since(begun); took != 12*time.Second || len(service.asked) != 2 {
+			t.Errorf("%d requests in %v, want one for the chain and one for the VCEK, in 12s", len(service.asked), took)
+		}
+	})
+}
+
+// The bubble of synctest fails if the download never ends.
+func TestAbandonedDownloadEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		service, report := newAMD(t, pki, "one")
+		e := pcs.NewEndorser(pcs.EndorserConfig{Client: amdClient(t, pki, slowService{service, time.Hour})})
+		attempt, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, _, err := e.Endorse(attempt, report); !errors.Is(err, pcs.ErrTimeout) {
+			t.Fatalf("got %v, want ErrTimeout", err)
+		}
+		time.Sleep(pcs.DefaultTimeout)
+	})
+}
+
 // If the service, or an impostor, returns another machine's certificate, the endorser refuses it and caches nothing.
 func TestEndorserChecks(t *testing.T) {
 	t.Parallel()
