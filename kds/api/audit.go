@@ -12,6 +12,10 @@ type AuditRequest struct {
 	Signature []byte      `json:"signature"`                  // by a current approver
 	Policy    ID          `json:"policy,omitzero" since:"16"` // required
 	After     AuditCursor `json:"after,omitzero" since:"16"`  // AuditPage.Next, or zero for the start; has no effect on refusals
+
+	// Since, in Unix seconds, lets the node skip the lines before the first one that is at least this new; see AuditPage.Skipped.
+	// Later lines may be older again, so leave it out once a page has had lines. A node may skip fewer lines, or none.
+	Since int64 `json:"since,omitempty" since:"21,hint"`
 }
 
 // Check returns an error if the request is incomplete or exceeds a limit.
@@ -42,6 +46,9 @@ type AuditPage struct {
 	Lines     []AuditLine `json:"lines,omitempty"` // with consecutive numbers
 	Next      AuditCursor `json:"next"`            // the position after this page
 	More      bool        `json:"more"`            // another page follows now, even if this one is empty
+
+	// Skipped counts the lines between Gaps and Lines that the node has left out, because they are older than AuditRequest.Since.
+	Skipped uint64 `json:"skipped,omitempty" since:"21"`
 }
 
 // AuditLine is one release of a key, a secret or a certificate. Commitment(Opening, Record) is its leaf in the transparency log.

@@ -36,8 +36,11 @@ func (c *Client) checkAuditPage(page *api.AuditPage, req *api.AuditRequest) erro
 		return errors.New("the cursor does not advance")
 	}
 	before := page.Next.Number - uint64(len(page.Lines)) // the number before the page's first line
-	if len(page.Gaps) == 0 && before != req.After.Number {
-		return fmt.Errorf("the page begins after line %d instead of %d, and reports no gap", before, req.After.Number)
+	if page.Skipped > 0 && (req.Since <= 0 || page.Skipped > before) {
+		return fmt.Errorf("the page skips %d lines, which the request does not allow", page.Skipped)
+	}
+	if want := req.After.Number + page.Skipped; len(page.Gaps) == 0 && before != want {
+		return fmt.Errorf("the page begins after line %d instead of %d, and reports no gap", before, want)
 	}
 	constraint := policy.Governed(req.Policy).String()
 	for i, line := range page.Lines {

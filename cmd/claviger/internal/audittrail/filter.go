@@ -70,9 +70,7 @@ func (f *filter) selectFromTrail(lines []line, more bool) (selected []line) {
 		case l.Outcome == gap:
 			f.heldGaps = append(f.heldGaps, l)
 		case l.Time.Before(f.since):
-			f.hiddenReleases++
-			f.hiddenGaps += len(f.heldGaps)
-			f.heldGaps = nil
+			f.hide(1, 0)
 		default:
 			selected = append(f.stopSkipping(), l)
 		}
@@ -81,6 +79,21 @@ func (f *filter) selectFromTrail(lines []line, more bool) (selected []line) {
 		selected = append(selected, f.stopSkipping()...)
 	}
 	return selected
+}
+
+// skipUntil returns the value of api.AuditRequest.Since for the next page.
+func (f *filter) skipUntil() int64 {
+	if f.reached || f.since.IsZero() {
+		return 0
+	}
+	return f.since.Unix()
+}
+
+// hide counts releases that are older than --since, and the gaps before them, including those that were held.
+func (f *filter) hide(releases, gaps int) {
+	f.hiddenReleases += releases
+	f.hiddenGaps += len(f.heldGaps) + gaps
+	f.heldGaps = nil
 }
 
 func (f *filter) stopSkipping() (gaps []line) {

@@ -104,7 +104,7 @@ func (f *GrantFlags) Run(ctx context.Context, s *cli.Streams, policy string) err
 		return err
 	}
 	// Try the grant, so that the approver learns of a refusal instead of the collector.
-	if _, err := session.fetchPage(ctx, api.AuditCursor{}); err != nil {
+	if _, err := session.fetchPage(ctx, api.AuditCursor{}, 0); err != nil {
 		return err
 	}
 	return saveGrant(s, session.grant, f.Out)

@@ -116,7 +116,7 @@ func (r *reader) lookUpIfNew(ctx context.Context, ids []string) error {
 
 func (r *reader) printReleases(ctx context.Context) error {
 	for {
-		page, err := r.session.nextPage(ctx, r.cursor.Trail)
+		page, err := r.session.nextPage(ctx, r.cursor.Trail, r.filter.skipUntil())
 		if isBadCursor(err) && r.cursor.file != "" {
 			return fmt.Errorf("%s: %w\n%s", r.cursor.file, err, newCursorAdvice)
 		}
@@ -135,6 +135,10 @@ func (r *reader) printReleases(ctx context.Context) error {
 			return err
 		}
 		r.cursor.Trail = page.Next
+		if page.Skipped > 0 {
+			r.filter.hide(int(page.Skipped), len(page.Gaps))
+			lines = lines[len(page.Gaps):]
+		}
 		if err := r.printAndSave(r.filter.selectFromTrail(lines, page.More)); err != nil {
 			return err
 		}

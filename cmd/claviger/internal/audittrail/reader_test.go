@@ -222,3 +222,50 @@ func TestExpiredGrantIsExplained(t *testing.T) {
 		t.Errorf("check an expired grant: got %v, want an error with its expiry date", err)
 	}
 }
+
+// scriptedTrail serves its pages in order, and notes the Since of each request.
+type scriptedTrail struct {
+	fakeTrail
+	pages []api.AuditPage
+	since []int64
+}
+
+func (s *scriptedTrail) Audit(_ context.Context, req api.AuditRequest) (api.AuditPage, error) {
+	page := s.pages[len(s.since)]
+	s.since = append(s.since, req.Since)
+	page.More = len(s.since) < len(s.pages)
+	return page, nil
+}
+
+// A node of release 0.14.0 skips nothing. The third page's line is backdated, and must not be skipped.
+func TestSinceGivesTheSameResultWhetherOrNotTheNodeSkips(t *testing.T) {
+	evicted := []api.AuditGap{{Reason: api.GapEvicted, First: 1, Last: 2}}
+	recovery := []api.AuditGap{{Reason: api.GapRecovery, Epoch: 2}}
+	for name, firstPage := range map[string]api.AuditPage{
+		"skips":      {Gaps: evicted, Skipped: 2},
+		"skips some": {Gaps: evicted, Skipped: 1, Lines: []api.AuditLine{testRelease(4)}},
+		"skips none": {Gaps: evicted, Lines: []api.AuditLine{testRelease(3), testRelease(4)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			trail := &scriptedTrail{pages: []api.AuditPage{
+				firstPage,
+				{Gaps: recovery, Lines: []api.AuditLine{testRelease(5)}},
+				{Lines: []api.AuditLine{testRelease(1)}},
+			}}
+			out := &collector{capacity: 9}
+			r := newTestReader(t, nil, out, "")
+			r.session.client = trail
+			r.filter.since = time.Unix(5, 0)
+			if err := r.printNewLines(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			wantLines(t, out.lines, "recovery released:5 released:1")
+			if got := fmt.Sprint(trail.since); got != "[5 5 0]" {
+				t.Errorf("the requests allowed skipping until %s, want [5 5 0]", got)
+			}
+			if notices := fmt.Sprint(r.streams.Err); !strings.Contains(notices, "hides 2 key releases and 1 gap ") {
+				t.Errorf("got the notices %q, want 2 hidden releases and 1 hidden gap", notices)
+			}
+		})
+	}
+}

@@ -176,24 +176,26 @@ func (s *session) request(after api.AuditCursor) api.AuditRequest {
 	return api.AuditRequest{Statement: s.grant.Statement, Signature: s.grant.Signature, Policy: s.policy.ID, After: after}
 }
 
-func (s *session) fetchPage(ctx context.Context, after api.AuditCursor) (page api.AuditPage, err error) {
+func (s *session) fetchPage(ctx context.Context, after api.AuditCursor, since int64) (page api.AuditPage, err error) {
+	req := s.request(after)
+	req.Since = since
 	err = s.call(ctx, func(ctx context.Context) (err error) {
-		page, err = s.client.Audit(ctx, s.request(after))
+		page, err = s.client.Audit(ctx, req)
 		return err
 	})
 	return page, err
 }
 
 // nextPage is like fetchPage, but renews a grant that has ended: it signs again, or reads a file that may have been replaced.
-func (s *session) nextPage(ctx context.Context, after api.AuditCursor) (api.AuditPage, error) {
-	page, err := s.fetchPage(ctx, after)
+func (s *session) nextPage(ctx context.Context, after api.AuditCursor, since int64) (api.AuditPage, error) {
+	page, err := s.fetchPage(ctx, after, since)
 	if !hasCode(err, api.CodeStatement) {
 		return page, err
 	}
 	if err := s.authorize(ctx); err != nil {
 		return page, err
 	}
-	page, err = s.fetchPage(ctx, after)
+	page, err = s.fetchPage(ctx, after, since)
 	if hasCode(err, api.CodeStatement) && s.grantFile != "" {
 		return page, s.explainRefusedGrant(err)
 	}
