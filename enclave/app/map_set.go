@@ -23,6 +23,7 @@ type mapSet struct {
 	// acceptanceLock is held while the app's key versions are reset because people have accepted a restored map. There is one lock for
 	// the whole set, because all maps share those keys. See lockAcceptances.
 	acceptanceLock chan struct{}
+	ahead          mapsAhead
 
 	mu         sync.Mutex        // guards the following fields
 	stores     map[string]*store // by name; nil once the app has ended
@@ -52,6 +53,7 @@ const ownMapName = ""
 
 // getMap implements App.Map.
 func (ms *mapSet) getMap(ctx context.Context, name string) (*persist.Map, error) {
+	ms.openAhead(ctx, name)
 	s, unlock, err := ms.lockStore(ctx, name)
 	if err != nil {
 		return nil, err
@@ -89,6 +91,9 @@ func (ms *mapSet) ledgerOf(name string) files.Ledger {
 
 // getFileSystem implements App.Files.
 func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, error) {
+	if ms.database() == nil {
+		ms.openAhead(ctx, name)
+	}
 	s, unlock, err := ms.lockStore(ctx, name)
 	if err != nil {
 		return nil, err
@@ -166,11 +171,27 @@ func (ms *mapSet) openOnce(ctx context.Context, s *store, name string) (*persist
 	if err != nil {
 		return nil, err
 	}
+	if err := ms.keepOpen(ctx, s, name, m); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	return m, nil
+}
+
+// keepOpen makes a map that has just been opened the map of its store. The caller holds the store's openLock.
+func (ms *mapSet) keepOpen(ctx context.Context, s *store, name string, m *persist.Map) error {
+	a := ms.app
+	if err := a.keys.records.flushInMemory(ctx); err != nil {
+		return err
+	}
+	a.storeNames.writeOwnerNote(ctx, name, m.Shared())
+	if stats, err := m.Stats(); err == nil {
+		a.rotation.Opened(a.storeNames.storeOf(name), stores.Needs(&stats))
+	}
 	if !ms.updateUnlessClosed(func() { s.openMap = m }) {
-		return nil, errors.Join(persist.ErrClosed, m.Close())
+		return persist.ErrClosed
 	}
 	close(s.opened)
-	return m, nil
+	return nil
 }
 
 // openedParts returns the map and the file system of a store. Each is nil until it is open.
@@ -259,13 +280,6 @@ func (ms *mapSet) openAndPrepare(ctx context.Context, name string) (*persist.Map
 	if err := a.keys.history.applyAcceptance(ctx, name, m); err != nil {
 		err = fmt.Errorf("app: map %q in %s: resetting key versions to those of the accepted data: %w", name, location, err)
 		return nil, errors.Join(err, m.Close())
-	}
-	if err := a.keys.records.flushInMemory(ctx); err != nil {
-		return nil, errors.Join(err, m.Close())
-	}
-	a.storeNames.writeOwnerNote(ctx, name, m.Shared())
-	if stats, err := m.Stats(); err == nil {
-		a.rotation.Opened(o.Name, stores.Needs(&stats))
 	}
 	return m, nil
 }

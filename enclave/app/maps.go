@@ -10,6 +10,9 @@ import (
 // Map returns the app's encrypted map with this name, and creates the map if needed. The empty name means the app's own map, which also
 // stores the letters (the clients' messages). See Tx. The map stays open until the app ends. If several instances share the maps, a
 // function in Map.Update runs again when another instance has committed first.
+//
+// Opening a map asks the cluster. So if Config.Start asks for more than two named maps, each further call also opens up to 15 other
+// existing maps of the app, at the same time. To create many maps quickly, call Map from several goroutines.
 func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
 	return a.maps.getMap(ctx, name)
 }
