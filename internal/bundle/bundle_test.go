@@ -88,6 +88,22 @@ export const right = 'module';
 exports.right = 'commonjs';
 `
 
+// Callers pin the hash of a bundle, and data belongs to it. So a fault of the engine is corrected in the engine, and the
+// bundler keeps writing what 0.14.0 wrote.
+func TestSyntaxIsNotLowered(t *testing.T) {
+	t.Parallel()
+	dir := writeTree(t, t.TempDir(), `
+-- index.js --
+export async function first(rows) {
+	for await (const row of rows) return { ...row };
+}
+`)
+	const want = "// index.js\nasync function first(rows) {\n  for await (const row of rows) return { ...row };\n}\nexport {\n  first\n};\n"
+	if got := mustBuild(t, Options{Dir: dir, Entry: "index.js"}).Code; string(got) != want {
+		t.Errorf("bundle = %q, want %q", got, want)
+	}
+}
+
 func TestBuild(t *testing.T) {
 	t.Parallel()
 	r := mustBuild(t, Options{Dir: writeTree(t, t.TempDir(), project), Entry: "src/index.ts"})

@@ -82,6 +82,23 @@ func TestEngineAgainstNode(t *testing.T) {
 	}
 }
 
+// TestCorrectedCasesMatchNode keeps the cases of loops, spread, ownKeys and surrogate pairs in the short tier.
+func TestCorrectedCasesMatchNode(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"loops", "properties"} {
+		got, _ := runCases(t, name)
+		want := strings.Split(strings.TrimSuffix(readFile(t, nodeData, name+".txt"), "\n"), "\n")
+		if len(got) != len(want) {
+			t.Fatalf("%s: %d lines, Node has %d", name, len(got), len(want))
+		}
+		for i := range got {
+			if got[i] != want[i] {
+				t.Errorf("%s\n  Node:   %s\n  engine: %s", name, want[i], got[i])
+			}
+		}
+	}
+}
+
 // runCases runs one file of cases in the engine.
 func runCases(t *testing.T, name string) (lines []string, results int) {
 	t.Helper()

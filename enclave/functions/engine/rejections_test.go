@@ -88,32 +88,3 @@ func TestUnawaitedPromisesAndTimers(t *testing.T) {
 		t.Errorf("a timer ran after the function had returned: %s, %d keys", got, len(h.kv))
 	}
 }
-
-// functions.md describes this fault of the engine, and the way around it.
-func TestErrorInAGeneratorsCleanUp(t *testing.T) {
-	t.Parallel()
-	p := loadProgram(t, `
-		async function* rows() {
-			try { yield 1; } finally { await null; throw new Error('clean-up'); }
-		}
-		export async function withBreak() {
-			for await (const row of rows()) break;
-			return 'done';
-		}
-		export async function withReturn() {
-			const generator = rows();
-			await generator.next();
-			await generator.return();
-		}`)
-	res, err := p.Call(t.Context(), "withBreak", []byte("[]"), newHost())
-	if err != nil {
-		t.Fatalf("for await reports the error now, so update functions.md: %v", err)
-	}
-	if len(res.Logs) != 1 || !strings.Contains(res.Logs[0].Text, "clean-up") {
-		t.Errorf("log after break = %v, want the error of the clean-up", res.Logs)
-	}
-	_, err = p.Call(t.Context(), "withReturn", []byte("[]"), newHost())
-	if e, ok := errors.AsType[*ScriptError](err); !ok || e.Message != "clean-up" {
-		t.Errorf("error after return() = %v, want that of the clean-up", err)
-	}
-}

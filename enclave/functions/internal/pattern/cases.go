@@ -66,15 +66,16 @@ func (t *translator) ranges(chars []rune) string {
 }
 
 // foldedLetters are the letters that ignore case with the flags u and v: by simple case folding.
-var foldedLetters = sync.OnceValue(func() map[rune][]rune {
-	return others(unicode.MaxRune, func(c rune) rune {
-		least := c
-		for next := unicode.SimpleFold(c); next != c; next = unicode.SimpleFold(next) {
-			least = min(least, next)
-		}
-		return least
-	})
-})
+var foldedLetters = sync.OnceValue(func() map[rune][]rune { return others(unicode.MaxRune, foldCase) })
+
+// foldCase returns the lowest of the characters that are equal to c under simple case folding.
+func foldCase(c rune) rune {
+	least := c
+	for next := unicode.SimpleFold(c); next != c; next = unicode.SimpleFold(next) {
+		least = min(least, next)
+	}
+	return least
+}
 
 // upperLetters are those without these flags: letters that have the same upper case, if that is one code unit, and none of ASCII
 // for one outside of it. See Canonicalize in ECMA-262.

@@ -278,6 +278,9 @@ func (t *translator) texts(m mode) *set {
 			return s
 		default:
 			c := t.setCharacter()
+			if m.ignoreCase {
+				c = foldCase(c) // set operations compare texts by their spelling
+			}
 			single = t.inClass(c) + t.ranges(t.forms(c, m))
 			text += "[" + single + "]"
 			n++

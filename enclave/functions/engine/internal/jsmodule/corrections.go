@@ -1,6 +1,10 @@
 package jsmodule
 
-import "github.com/claviger/claviger/enclave/functions/internal/meter"
+import (
+	"slices"
+
+	"github.com/claviger/claviger/enclave/functions/internal/meter"
+)
 
 // corrections are binary patches for bugs in the pinned build of QuickJS. They cover what JavaScript code cannot replace,
 // such as operators. Other bugs are fixed in prelude/repairs.js. Package meter refuses a build in which the old instructions
@@ -176,6 +180,24 @@ var corrections = []meter.Correction{{
 			0x20, 0x11, 0x42, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x08, 0x52, 0x20, 0x0e, 0x45, 0x72, 0x71, // && (m != 1<<52 || P_found == 0)
 			0x0d, 0x00, 0x20, 0x13, 0x21, 0x1e},
 	},
+	// JS_CopyDataProperties ignores every source that is no object, so {..."ab"} was empty. Of those, only a string has
+	// properties. Local 2 is the source, and local 6 the result.
+	insertBetween("spreading a string into an object",
+		[]byte{0x41, 0x00, 0x21, 0x06, 0x02, 0x40, 0x02, 0x40},
+		slices.Concat(
+			[]byte{0x20, 0x02, 0x42, 0x20, 0x88, 0xa7, 0x41, 0x07, 0x6a, 0x41, 0x02, 0x49, 0x04, 0x40}, // if the tag is -7 or -6 {
+			enterCritical, []byte{0x20, 0x00, 0x20, 0x02}, call(fnToObject), []byte{0x21, 0x02}, leaveCritical,
+			[]byte{0x20, 0x00, 0x20, 0x01, 0x20, 0x02, 0x20, 0x03, 0x20, 0x04}, call(fnCopyDataProperties),
+			[]byte{0x21, 0x06}, freeValue(2), []byte{0x0c, 0x01, 0x0b}), // return that result }
+		slices.Concat([]byte{0x20, 0x02}, tagMask, []byte{0x54, 0x0d, 0x00, 0x41, 0x13, 0x21, 0x07})),
+	// js_proxy_get_own_property_names reads any result of the trap as a list. Local 7 is that result, and the function's
+	// own is -1 at this point.
+	insertBetween("a proxy's ownKeys that returns no object",
+		nil,
+		slices.Concat(isObject(7), []byte{0x45, 0x04, 0x40}, freeValue(7),
+			[]byte{0x20, 0x00}, constant(4390), constant(0), call(fnThrowTypeError), // "not an object"
+			[]byte{0x1a, 0x0c, 0x01, 0x0b}),
+		[]byte{0x41, 0x00, 0x21, 0x0a, 0x20, 0x05, 0x41, 0x00, 0x36, 0x02, 0x0c, 0x20, 0x05, 0x41, 0x00, 0x36, 0x02, 0x08}),
 }
 
 // recordPositionBefore returns a correction that inserts a call of emit_source_loc(s) before the given instructions. The

@@ -22,7 +22,7 @@ const formOf = (options) => {
 };
 const drained = async (stream) => {
 	const pieces = [];
-	for await (const piece of stream) pieces.push(bytes(piece).slice());
+	await lib.part('stream').eachChunk(stream, (piece) => pieces.push(bytes(piece).slice()));
 	return joined(pieces);
 };
 // each answers for one key, or with a Map for a list of keys.

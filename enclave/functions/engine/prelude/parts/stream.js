@@ -269,7 +269,6 @@ class ReadableStream {
 			}
 			return { value, done: true };
 		};
-		// A for-await loop that is left does not wait for return in this engine, so what can be done at once is.
 		const queue = (f) => {
 			const p = last === null ? f() : last.then(f, f), done = () => { if (last === p) last = null; };
 			last = p;
@@ -637,4 +636,13 @@ const byteStream = (pull, cancel) => {
 	r.c.bytes = true;
 	return wrap(ReadableStream, r);
 };
-return { ...classes, readable: byteStream, recordOf, writableOf, lock, unlock, read, unread, cancelReadable };
+// eachChunk gives a stream's chunks to f. If f throws, it cancels the stream without waiting: a branch of tee would wait for the other one.
+const eachChunk = async (stream, f) => {
+	try {
+		for await (const chunk of stream.values({ preventCancel: true })) f(chunk);
+	} catch (e) {
+		stream.cancel().catch(nothing);
+		throw e;
+	}
+};
+return { ...classes, readable: byteStream, recordOf, writableOf, lock, unlock, read, unread, cancelReadable, eachChunk };

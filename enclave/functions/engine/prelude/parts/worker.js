@@ -77,11 +77,11 @@ const bodyOf = async (response) => {
 	const pieces = [];
 	let size = 0;
 	if (response.bodyUsed) throw new TypeError('the body was read already');
-	for await (const chunk of stream) {
+	await lib.part('stream').eachChunk(stream, (chunk) => {
 		const piece = pieceOf(chunk, true);
 		check(size += piece.length);
 		pieces.push(piece.slice()); // the writer may use its buffer again
-	}
+	});
 	return joined(pieces);
 };
 

@@ -109,5 +109,11 @@ const closing = (steps) => { const log = []; return [
 	log,
 	{ [Symbol.asyncIterator]: () => ({ next: async () => (log.push('next'), { done: steps-- <= 0, value: 1 }), return: async () => (log.push('return'), await null, log.push('returned'), {}) }) },
 ]; };
+one('return at a yield in the binding of for-of', () => {
+	let closed = false;
+	function* source() { try { yield []; } finally { closed = true; } }
+	const g = (function* () { for (const [a = yield] of source()); })();
+	return g.next(), g.return(), closed;
+});
 later('for await to the end', async () => { const [log, it] = closing(1); for await (const x of it) log.push(x); return log; });
 later('for await with break', async () => { const [log, it] = closing(5); for await (const x of it) break; log.push('after'); return log; });

@@ -24,6 +24,14 @@ const operations = {
 		for await (const r of all()) if (r.id === 3) break;
 		return all().return(record());
 	},
+	leftLoops: async () => {
+		async function* all() { try { yield record(); } finally { throw record(); } }
+		function* rejections() { try { yield Promise.reject(record()); } finally { record(); } }
+		try { for await (const r of all()) throw r; } catch { /* the body's exception */ }
+		try { for await (const r of rejections()); } catch { /* the element's rejection */ }
+		for await (const r of records()) return r;
+	},
+	spreadString: () => ({ ...text() }),
 	generator: () => {
 		function* all(r) { yield () => r; yield* records(); }
 		return [...all(record())];
