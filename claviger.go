@@ -61,7 +61,11 @@ func (k *Keys) Unseal(ctx context.Context, blob, additionalData []byte) ([]byte,
 // dst. The blob is complete only when the writer's Close has returned nil, so do not call Close if you could not write all data.
 // Close does not close dst.
 //
-// The context applies only to this call. The writer keeps its key, and is not safe for concurrent use.
+// Each piece of output, and Close, needs a recent answer from the cluster, as Seal does. A blob has only one key, so a rotation ends the
+// writer with [ErrRotated]. Every error is final.
+//
+// The writer may outlive ctx. In an outage it waits for at least 29 seconds, and returns [ErrUnavailable] within 29 seconds after ctx has
+// ended. It is not safe for concurrent use.
 func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte) (io.WriteCloser, error) {
 	return (*sealing.Keys)(k).Writer(ctx, dst, additionalData)
 }
@@ -70,7 +74,8 @@ func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte)
 // authentic and in its place, but only [io.EOF] proves that the data is complete. Reading a truncated or altered blob ends with
 // [ErrDamaged] instead.
 //
-// The context applies only to this call. The reader keeps its key, and is not safe for concurrent use.
+// Each piece needs what Unseal needs. So the reader continues through a rotation or an outage, and ends with a revocation or when its
+// version is disabled. It may outlive ctx, and is not safe for concurrent use.
 func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte) (io.Reader, error) {
 	return (*sealing.Keys)(k).Reader(ctx, src, additionalData)
 }
@@ -147,7 +152,7 @@ func (k *Keys) Token(ctx context.Context, audience, challenge string, data []byt
 }
 
 // Close disconnects from the cluster, and drops the cached keys. Calls that wait for the cluster, and all later calls, fail with
-// [ErrClosed]. Open readers and writers keep working. A second Close does nothing.
+// [ErrClosed]. So do open writers, but open readers keep working. A second Close does nothing.
 func (k *Keys) Close() error {
 	return (*sealing.Keys)(k).Close()
 }

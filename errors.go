@@ -27,6 +27,10 @@ var (
 	// after the policy's approvers have finished 'claviger repair'.
 	ErrUnconfirmed = sealing.ErrUnconfirmed
 
+	// ErrRotated means that the policy's keys were rotated while a writer of [Keys.Writer] was open. Discard its output, and seal the
+	// data again.
+	ErrRotated = seal.ErrRotated
+
 	// ErrClosed means that [Keys.Close] was called.
 	ErrClosed = sealing.ErrClosed
 )

@@ -17,6 +17,8 @@ var (
 	ErrDamaged = errors.New("the blob was changed, or sealed with different additional data")
 	// ErrCut means that the end of a blob is missing. It matches ErrDamaged.
 	ErrCut = fmt.Errorf("%w: its end is missing", ErrDamaged)
+	// ErrRotated means that the key of new blobs has changed while a Writer was open. Discard its output, and seal the data again.
+	ErrRotated = errors.New("seal: the keys were rotated during the stream")
 	// ErrClosed means that the Sealer was closed.
 	ErrClosed = errors.New("seal: closed")
 )

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
@@ -22,7 +23,9 @@ type keyring struct {
 	constraints []string
 	name        string
 	ttl         time.Duration
+	sealOffline time.Duration
 	clock       func() time.Time
+	failedAt    atomic.Pointer[time.Time] // when a call has last sealed without an answer
 	fetchLocks  keyedlock.Set[api.KeyRequest]
 
 	mu     sync.Mutex // guards the following fields
@@ -33,7 +36,17 @@ type keyring struct {
 // cachedKey is an entry of the cache.
 type cachedKey struct {
 	key       *blobkey.Key
+	epoch     uint64    // in which it was released
+	askedAt   time.Time // when the last request for it began; not when it ended, because the host can delay a reply
 	expiresAt time.Time
+}
+
+// anyTime accepts a cached key however long ago the cluster was asked.
+var anyTime time.Time
+
+// wasAskedAfter reports false for a missing entry.
+func (e cachedKey) wasAskedAfter(t time.Time) bool {
+	return e.key != nil && (t.IsZero() || e.askedAt.After(t))
 }
 
 func newKeyring(cfg *Config, constraints []string, name string) *keyring {
@@ -42,6 +55,7 @@ func newKeyring(cfg *Config, constraints []string, name string) *keyring {
 		constraints: constraints,
 		name:        name,
 		ttl:         cfg.Keep,
+		sealOffline: cfg.SealOffline,
 		clock:       cfg.Clock,
 		cached:      map[api.KeyRequest]cachedKey{},
 	}
@@ -54,42 +68,59 @@ func newKeyring(cfg *Config, constraints []string, name string) *keyring {
 	return k
 }
 
-// ForSealing implements blobkey.Cache.
-func (k *keyring) ForSealing(ctx context.Context) (*blobkey.Key, error) {
-	var newest api.Version // the zero version requests the newest key
-	return k.get(ctx, k.constraints[0], newest)
-}
-
 // ForUnsealing implements blobkey.Cache.
 func (k *keyring) ForUnsealing(ctx context.Context, constraint string, v api.Version) (*blobkey.Key, error) {
 	if !slices.Contains(k.constraints, constraint) {
 		return nil, blobkey.ErrOtherConstraint
 	}
-	return k.get(ctx, constraint, v)
+	return k.get(ctx, k.requestFor(constraint, v), anyTime)
 }
 
-// get returns a key from the cache, or else from the cluster.
-func (k *keyring) get(ctx context.Context, constraint string, v api.Version) (*blobkey.Key, error) {
-	req := api.KeyRequest{Constraint: constraint, Name: k.name, Purpose: Purpose, Version: v}
-	if key, err := k.findCached(req); err != nil || key != nil {
-		return key, err
+func (k *keyring) requestFor(constraint string, v api.Version) api.KeyRequest {
+	return api.KeyRequest{Constraint: constraint, Name: k.name, Purpose: Purpose, Version: v}
+}
+
+// get returns a key from the cache, if the cluster was asked for it after the given time, and otherwise from the cluster.
+func (k *keyring) get(ctx context.Context, req api.KeyRequest, after time.Time) (*blobkey.Key, error) {
+	if entry, err := k.findCached(req); err != nil || entry.wasAskedAfter(after) {
+		return entry.key, err
 	}
 	unlock, err := k.fetchLocks.Lock(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	// Another caller may have fetched the key while this one waited for the lock.
-	if key, err := k.findCached(req); err != nil || key != nil {
-		return key, err
+	// Another caller may have asked while this one waited for the lock.
+	entry, err := k.findCached(req)
+	if err != nil || entry.wasAskedAfter(after) {
+		return entry.key, err
 	}
+	key, err := k.askCluster(ctx, req, entry)
+	if err != nil {
+		k.dropIfRefused(req, err)
+		return nil, err
+	}
+	return key, nil
+}
 
+// askCluster confirms or replaces an entry, which may be missing. The caller holds the lock for req.
+func (k *keyring) askCluster(ctx context.Context, req api.KeyRequest, entry cachedKey) (*blobkey.Key, error) {
+	if followsRotations(req) {
+		isNewest, err := k.confirmNewest(ctx, req, entry)
+		if err != nil {
+			return nil, err
+		}
+		if isNewest {
+			return entry.key, nil
+		}
+	}
+	askedAt := k.clock()
 	key, reply, err := k.fetch(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer key.Destroy()
-	return k.addToCache(req, key, &reply)
+	return k.addToCache(req, key, &reply, askedAt)
 }
 
 // fetch asks the cluster. A request without a version is for a new blob.
@@ -100,27 +131,24 @@ func (k *keyring) fetch(ctx context.Context, req api.KeyRequest) (secret.Key, ap
 	return k.source.Key(ctx, req)
 }
 
-// findCached returns a cached key, or nil if it is missing or has expired.
-func (k *keyring) findCached(req api.KeyRequest) (*blobkey.Key, error) {
+// findCached returns a cached key, or a zero entry if it is missing or has expired.
+func (k *keyring) findCached(req api.KeyRequest) (cachedKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
-		return nil, ErrClosed
+		return cachedKey{}, ErrClosed
 	}
-	entry, ok := k.cached[req]
-	if !ok {
-		return nil, nil
-	}
+	entry := k.cached[req]
 	if !k.clock().Before(entry.expiresAt) {
 		k.evict(req)
-		return nil, nil
+		return cachedKey{}, nil
 	}
-	return entry.key, nil
+	return entry, nil
 }
 
 // addToCache caches copies of a key, and returns one of them. The key is cached both under the request and under the exact version
 // from the reply, because its blobs name that version.
-func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, reply *api.KeyReply) (cached *blobkey.Key, err error) {
+func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, reply *api.KeyReply, askedAt time.Time) (cached *blobkey.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
@@ -135,7 +163,7 @@ func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, reply *api.KeyR
 		}
 		k.evict(r)
 		k.evictIfFull()
-		k.cached[r] = cachedKey{key: cached, expiresAt: k.clock().Add(k.ttl)}
+		k.cached[r] = cachedKey{key: cached, epoch: reply.Epoch, askedAt: askedAt, expiresAt: k.clock().Add(k.ttl)}
 	}
 	return cached, nil
 }

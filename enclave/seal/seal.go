@@ -27,7 +27,8 @@ const (
 // Purpose is the purpose of the keys that blobs are sealed with. A policy that lists its keys must include this purpose.
 const Purpose = "aes-256"
 
-// Keys fetches keys from the cluster. *client.Client of package kds/client implements it.
+// Keys fetches keys from the cluster. *client.Client of package kds/client implements it. A type that wraps such a client should keep
+// its method Hold too. Without that, a Sealer under a policy requests its key again in each second in which it seals.
 type Keys interface {
 	Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error)
 }
@@ -43,9 +44,13 @@ type Config struct {
 	// Name is the key's name, 1 to 256 visible ASCII characters; empty means DefaultName. Blobs with another name are not opened.
 	// To share blobs with claviger.Open or an app called orders, use orders/seal.
 	Name string
-	// Keep is how long a key stays in memory before it is requested again; zero means DefaultKeep. It is the longest delay until new
-	// blobs use a rotated key, and until code that the policy has revoked can no longer open blobs.
+	// Keep is how long a key stays in memory before it is requested again; zero means DefaultKeep. It is the longest delay until code
+	// that the policy has revoked can no longer open blobs.
 	Keep time.Duration
+	// SealOffline is how long after the cluster's last answer new blobs are still sealed under a policy, while their key is in memory.
+	// A host can hide a rotation for that long, and new blobs then get a key that a revoked build knows. Zero means that sealing
+	// needs an answer from the last second.
+	SealOffline time.Duration
 	// Clock returns the current time, for the age of cached keys; nil means time.Now.
 	Clock func() time.Time
 }
@@ -61,6 +66,9 @@ type Sealer struct {
 func New(cfg Config) (*Sealer, error) {
 	if cfg.Keys == nil {
 		return nil, fmt.Errorf("%w: Keys is nil; set it to a client from package kds/client", ErrConfig)
+	}
+	if keep := cmp.Or(max(cfg.Keep, 0), DefaultKeep); cfg.SealOffline < 0 || cfg.SealOffline > keep {
+		return nil, fmt.Errorf("%w: SealOffline %s is not between 0s and %s, after which keys are dropped", ErrConfig, cfg.SealOffline, keep)
 	}
 	s, err := newSealer(cfg.Constraints, cmp.Or(cfg.Name, DefaultName))
 	if err != nil {
@@ -103,7 +111,7 @@ func newSealer(constraints []string, name string) (*Sealer, error) {
 	return s, nil
 }
 
-// Close destroys all cached keys. Further calls fail with ErrClosed, but existing readers and writers keep working.
+// Close destroys all cached keys. Further calls and open writers fail with ErrClosed, but open readers keep working.
 func (s *Sealer) Close() error {
 	s.keys.Close()
 	return nil
@@ -113,8 +121,9 @@ func (s *Sealer) Close() error {
 // and Unseal needs the same value. Use it to bind a blob to its context, such as a file name or a row's id.
 // The blob is binary, and about 220 bytes longer than a short plaintext.
 //
-// Under a policy, the key of new blobs changes only when the policy's keys are rotated. Under any other constraint, it changes when
-// the cluster is recovered.
+// Under a policy, the key of new blobs changes only when the policy's keys are rotated. So Seal needs an answer from the cluster
+// that is at most a second old, and waits in an outage; see Config.SealOffline. Under any other constraint, the key changes when the
+// cluster is recovered.
 func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
 	chunks := len(plaintext)/stream.ChunkSize + 1
 	header, box, err := s.startBlob(ctx, additionalData, len(plaintext)+chunks*stream.Overhead)
@@ -127,9 +136,9 @@ func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]
 // startBlob returns the header of a new blob, with capacity for a body of the given size, and the cipher for its chunks.
 func (s *Sealer) startBlob(ctx context.Context, additionalData []byte, bodySize int) ([]byte, *stream.Box, error) {
 	for {
-		key, err := s.keys.ForSealing(ctx)
+		key, err := s.keyForSealing(ctx)
 		if err != nil {
-			return nil, nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
+			return nil, nil, err
 		}
 		h := Header{ClusterID: key.Cluster, Constraint: s.constraints[0], Name: s.name, Version: key.Version}
 		if _, err := rand.Read(h.salt[:]); err != nil {
@@ -141,6 +150,14 @@ func (s *Sealer) startBlob(ctx context.Context, additionalData []byte, bodySize 
 			return header, box, err
 		}
 	}
+}
+
+func (s *Sealer) keyForSealing(ctx context.Context) (*blobkey.Key, error) {
+	key, err := s.keys.ForSealing(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
+	}
+	return key, nil
 }
 
 // Unseal decrypts a blob that was sealed with the same additional data. If the input has a valid header but does not open, the error is a

@@ -139,7 +139,7 @@ func TestSealAndUnseal(t *testing.T) {
 	}
 }
 
-// After a rotation, old blobs open with their own version. New blobs get the new version once the cached key has expired.
+// After a rotation, old blobs open with their own version. New blobs get the new version within a second.
 func TestRotation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -148,11 +148,11 @@ func TestRotation(t *testing.T) {
 		old := mustSeal(t, s, []byte("old"))
 		c.counter = 2
 		if h, err := Inspect(bytes.NewReader(mustSeal(t, s, nil))); err != nil || h.Version.Counter != 1 {
-			t.Errorf("header before the cached key expires = %v, %v; want version 1", h, err)
+			t.Errorf("header within the lease = %v, %v; want version 1", h, err)
 		}
-		time.Sleep(DefaultKeep)
+		time.Sleep(time.Second)
 		if h, err := Inspect(bytes.NewReader(mustSeal(t, s, nil))); err != nil || h.Version.Counter != 2 {
-			t.Errorf("header after the cached key has expired = %v, %v; want version 2", h, err)
+			t.Errorf("header a second after the rotation = %v, %v; want version 2", h, err)
 		}
 		if got, err := newTestSealer(t, c, orders).Unseal(t.Context(), old, aad); err != nil || string(got) != "old" {
 			t.Errorf("Unseal after the rotation = %q, %v; want \"old\"", got, err)
@@ -183,7 +183,7 @@ func TestKeysAreCached(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		gone, cancel := context.WithTimeout(t.Context(), time.Second)
+		gone, cancel := context.WithTimeout(t.Context(), time.Second/2) // within the lease of the first request
 		defer cancel()
 		if _, err := s.Seal(gone, nil, nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Seal with a deadline while the cluster blocks = %v, want DeadlineExceeded", err)
@@ -199,7 +199,7 @@ func TestKeysAreCached(t *testing.T) {
 		ring := s.keys.(*keyring)
 		for i := range 3 * maxKeys { // versions that exist
 			c.counter = uint64(i + 1)
-			if _, err := ring.get(t.Context(), orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id}); err != nil {
+			if _, err := ring.ForUnsealing(t.Context(), orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -218,7 +218,9 @@ func TestConfig(t *testing.T) {
 	c := newCluster("production")
 	for name, cfg := range map[string]Config{
 		"zero": {}, "no keys": {Constraints: []string{orders}}, "no constraint": {Keys: c}, "an empty one": {Keys: c, Constraints: []string{""}},
-		"a wrong one": {Keys: c, Constraints: []string{orders, "S:1"}}, "a name with a space": {Keys: c, Constraints: []string{orders}, Name: "a b"},
+		"a negative SealOffline":  {Keys: c, Constraints: []string{orders}, SealOffline: -1},
+		"SealOffline beyond Keep": {Keys: c, Constraints: []string{orders}, Keep: time.Minute, SealOffline: time.Hour},
+		"a wrong one":             {Keys: c, Constraints: []string{orders, "S:1"}}, "a name with a space": {Keys: c, Constraints: []string{orders}, Name: "a b"},
 	} {
 		if _, err := New(cfg); !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: New = %v, want ErrConfig", name, err)

@@ -13,7 +13,8 @@
 //     stalled client is disconnected. [Pace] is stricter, and [Server.Read] and [Server.Write] limit whole requests.
 //   - Idle connections time out.
 //
-// [Refuse] writes an RFC 9457 error response, and [ReadBody] reads a body with a size limit.
+// [Write] sends a response that no client can take for complete if it was cut short. [Refuse] writes an RFC 9457 error response,
+// and [ReadBody] reads a body with a size limit.
 //
 // Waiting connections occupy no thread, so all of this works in an EGo enclave, which has 30 threads and no signals.
 package httpserver

@@ -147,7 +147,7 @@ func (g *Guest) serveMetered(h http.Handler, w http.ResponseWriter, r *http.Requ
 		panic(http.ErrAbortHandler)
 	}
 	defer g.Give(n)
-	counted := &meteredWriter{ResponseWriter: w, guest: g}
+	counted := &meteredWriter{ResponseWriter: w, guest: g, isHTTP10: !r.ProtoAtLeast(1, 1)}
 	h.ServeHTTP(counted, r)
 	if counted.evicted {
 		panic(http.ErrAbortHandler) // a truncated response must not look complete
@@ -162,8 +162,9 @@ func (g *Guest) serveMetered(h http.Handler, w http.ResponseWriter, r *http.Requ
 // application handlers expect.
 type meteredWriter struct {
 	http.ResponseWriter
-	guest   *Guest
-	evicted bool // a write failed with errEvicted
+	guest    *Guest
+	isHTTP10 bool // see declareLength
+	evicted  bool // a write failed with errEvicted
 }
 
 // Write implements http.ResponseWriter.

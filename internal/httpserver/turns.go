@@ -3,6 +3,7 @@ package httpserver
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"net/http"
 )
 
@@ -15,9 +16,7 @@ const maxConcurrentResponses = 4
 func InTurns(h http.Handler) http.Handler {
 	taken := make(chan struct{}, maxConcurrentResponses)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case taken <- struct{}{}:
-		case <-r.Context().Done():
+		if !awaitSlot(r.Context(), taken) {
 			Refuse(w, http.StatusServiceUnavailable, "busy", "the request was cancelled while it was queued")
 			return
 		}
@@ -26,9 +25,25 @@ func InTurns(h http.Handler) http.Handler {
 			defer func() { <-taken }()
 			h.ServeHTTP(answer, r)
 		}()
+		declareLength(w, answer.Len())
 		w.WriteHeader(cmp.Or(answer.status, http.StatusOK))
 		_, _ = w.Write(answer.Bytes()) // a client who went away is not an error
 	})
+}
+
+// awaitSlot takes a free slot even if ctx has ended, because net/http also ends it for a client that has only finished sending.
+func awaitSlot(ctx context.Context, taken chan<- struct{}) bool {
+	select {
+	case taken <- struct{}{}:
+		return true
+	default:
+	}
+	select {
+	case taken <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // bufferedResponse is an http.ResponseWriter in memory.

@@ -1,6 +1,7 @@
 package sealapi
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,6 @@ const (
 
 	copiesOfBody  = 3 // the buffer, the smaller ones that it has outgrown, and the result
 	maxMemoryWait = 29 * time.Second
-	discardTime   = 5 * time.Second
 )
 
 // pace is the least speed of a client that sends or receives a body. It bounds how long a stalled client keeps memory.
@@ -58,9 +58,9 @@ func (b *requestBody) readStart(limit int64) (start []byte, hasRest bool, err er
 	return start, len(start) == httpserver.Own, explainBodyError(err, limit)
 }
 
-// readRest follows readStart, and waits for memory. It reserves all of it at once, because requests that each have a part could block
-// each other.
-func (b *requestBody) readRest(limit int64) ([]byte, error) {
+// readAll follows readStart, and returns the whole body. It waits for memory, and reserves all of it at once, because requests that
+// each have a part could block each other.
+func (b *requestBody) readAll(start []byte, limit int64) ([]byte, error) {
 	size := limit
 	if b.r.ContentLength > 0 {
 		size = b.r.ContentLength
@@ -73,8 +73,8 @@ func (b *requestBody) readRest(limit int64) ([]byte, error) {
 	b.reserved = copiesOfBody * size
 	// This restarts the client's time, because the waits were not its fault.
 	source := http.MaxBytesReader(b.w, pace.Body(b.w, b.r), limit-httpserver.Own)
-	rest, err := httpserver.ReadBounded(source, size-httpserver.Own, limit, nil)
-	return rest, explainBodyError(err, limit)
+	whole, err := httpserver.ReadBounded(io.MultiReader(bytes.NewReader(start), source), size, limit, nil)
+	return whole, explainBodyError(err, limit)
 }
 
 func explainBodyError(err error, limit int64) error {
@@ -96,11 +96,9 @@ func (b *requestBody) release() {
 	b.reserved = 0
 }
 
-// discardRest reads what a refused client is still sending. Otherwise it would see a broken connection instead of the refusal.
-func (b *requestBody) discardRest() {
-	if b.r.ContentLength == 0 || b.r.Header.Get("Expect") != "" { // a client that sends Expect reads while it sends
-		return
-	}
-	const anySpeed = 1 << 60
-	_, _ = io.Copy(io.Discard, httpserver.Pace{Grace: discardTime, Rate: anySpeed}.Body(b.w, b.r))
+// refuse answers with an error. It frees the memory first, because the client may go on sending for a while.
+func (b *requestBody) refuse(err error) {
+	b.release()
+	httpserver.DiscardBody(b.w, b.r)
+	refuse(b.w, err)
 }

@@ -12,18 +12,15 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-type discardingConverter struct{}
-
-func (discardingConverter) convert(bool, ...[]byte) ([]byte, error) { return nil, nil }
-
 // This test is not parallel, because it adds a route.
 func TestLargeCallWaitsForTheClusterBeforeItTakesMemory(t *testing.T) {
 	const clusterWait = 20 * time.Second
-	waitForCluster := func(*Server, context.Context, *call) (converter, error) {
+	waitForCluster := func(*Server, context.Context, *call) error {
 		time.Sleep(clusterWait)
-		return discardingConverter{}, nil
+		return nil
 	}
-	routes["slow"] = &route{maxBody: MaxPlaintext, mediaType: binaryType, begin: waitForCluster}
+	discard := func(*Server, context.Context, *call) ([]byte, error) { return nil, nil }
+	routes["slow"] = &route{maxBody: MaxPlaintext, mediaType: binaryType, await: waitForCluster, serve: discard}
 	defer delete(routes, "slow")
 
 	for wait, want := range map[time.Duration]int{
@@ -51,7 +48,7 @@ func TestLargeCallWaitsForTheClusterBeforeItTakesMemory(t *testing.T) {
 
 func TestEveryRouteForLargeBodiesSaysHowItWaits(t *testing.T) {
 	for name, r := range routes {
-		if r.maxBody > httpserver.Own && r.begin == nil && !r.ignoresRest && !r.needsNoAnswer {
+		if r.maxBody > httpserver.Own && r.await == nil && !r.ignoresRest {
 			t.Errorf("%s would hold shared memory while it waits for the cluster", name)
 		}
 	}

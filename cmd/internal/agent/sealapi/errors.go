@@ -54,6 +54,7 @@ var codesOfErrors = []struct {
 	{sealing.ErrKeyVersion, codeKeyVersion},
 	{sealing.ErrUnavailable, codeUnavailable},
 	{sealing.ErrClosed, codeUnavailable},
+	{seal.ErrRotated, codeStream},
 	{seal.ErrFormat, codeFormat},
 	{seal.ErrForeign, codeForeign},
 	{seal.ErrDamaged, codeDamaged},

@@ -9,7 +9,7 @@ import (
 const (
 	// keptNames is how many of the names that have succeeded last keep their keys, whatever other names are tried.
 	keptNames = 32
-	// maxNames bounds the keys in memory, and the requests to the cluster, which each name polls.
+	// maxNames bounds the keys in memory.
 	maxNames = keptNames + 8
 )
 

@@ -37,20 +37,19 @@ type route struct {
 	mediaType         string // of the result
 
 	serve func(*Server, context.Context, *call) ([]byte, error)
-	// A body that exceeds httpserver.Own needs shared memory, which no call may hold while it waits for the cluster. So one of
+	// A body that exceeds httpserver.Own needs shared memory, which a call should not hold while it waits for the cluster. So one of
 	// these applies to a route that takes such a body.
-	begin         beginFunc // obtains the key with only the start of the body, and replaces serve
-	ignoresRest   bool      // serve needs only the start
-	needsNoAnswer bool      // serve does not ask the cluster
-}
+	await       func(*Server, context.Context, *call) error // waits for the cluster before serve, with only the start of the body
+	ignoresRest bool                                        // serve needs only the start
 
-type beginFunc func(*Server, context.Context, *call) (converter, error)
+	feedsStream bool // await runs for a small body too
+}
 
 var routes = map[string]*route{
 	"seal": {hasName: true, hasAdditionalData: true, maxBody: MaxPlaintext, mediaType: binaryType,
-		serve: (*Server).seal, begin: (*Server).beginSealing},
+		serve: (*Server).seal, await: (*Server).awaitSealing},
 	"unseal": {hasName: true, hasAdditionalData: true, maxBody: MaxBlob, mediaType: binaryType,
-		serve: (*Server).unseal, begin: (*Server).beginOpening},
+		serve: (*Server).unseal, await: (*Server).awaitOpening},
 	"outdated": {hasName: true, maxBody: MaxBlob, mediaType: jsonType, serve: (*Server).outdated, ignoresRest: true},
 	"key":      {hasName: true, item: "KEY", parameter: "version", mediaType: binaryType, serve: (*Server).key},
 	"ready":    {hasName: true, allowsGet: true, mediaType: jsonType, serve: (*Server).ready},
@@ -63,8 +62,9 @@ var routes = map[string]*route{
 	"seal-stream":   {hasName: true, hasAdditionalData: true, maxBody: httpserver.Own, mediaType: textType, serve: (*Server).sealStream},
 	"unseal-stream": {hasName: true, hasAdditionalData: true, maxBody: httpserver.Own, mediaType: textType, serve: (*Server).unsealStream},
 	"stream": {hasName: true, item: "ID", parameter: "offset", maxBody: MaxPlaintext, mediaType: binaryType,
-		serve: (*Server).continueStream, needsNoAnswer: true},
-	"stream-end": {hasName: true, item: "ID", parameter: "offset", mediaType: binaryType, serve: (*Server).endStream},
+		serve: (*Server).continueStream, await: (*Server).awaitStream, feedsStream: true},
+	"stream-end": {hasName: true, item: "ID", parameter: "offset", mediaType: binaryType,
+		serve: (*Server).endStream, await: (*Server).awaitStream, feedsStream: true},
 }
 
 // call has the arguments of one request.
@@ -77,8 +77,10 @@ type call struct {
 	additionalData []byte
 	audience       string
 	challenge      string
-	body           []byte // at most its first httpserver.Own bytes
-	rest           []byte // only for a route that needs no answer
+	body           []byte // for route.await and with route.ignoresRest, at most its first httpserver.Own bytes
+
+	stream          *stream // which the call has taken
+	streamContinues bool    // if the reply arrives
 }
 
 // parse reads all arguments except the body. The text rest is the path after the route's first word.
@@ -186,6 +188,16 @@ func (s *Server) seal(ctx context.Context, c *call) ([]byte, error) {
 	}
 	traceBlob(ctx, blob)
 	return blob, nil
+}
+
+func (s *Server) awaitSealing(ctx context.Context, c *call) error {
+	_, err := c.keys.Seal(ctx, nil, c.additionalData)
+	return err
+}
+
+func (s *Server) awaitOpening(ctx context.Context, c *call) error {
+	_, err := c.keys.Reader(ctx, bytes.NewReader(c.body), c.additionalData)
+	return err
 }
 
 func (s *Server) unseal(ctx context.Context, c *call) ([]byte, error) {

@@ -4,6 +4,7 @@ package sealapi
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/sealing"
 )
@@ -47,29 +49,51 @@ func New(conn *sealing.Connection, hasToken func(*http.Request) bool, limitWait 
 }
 
 // Close destroys all keys.
-func (s *Server) Close() { s.names.closeAll() }
+func (s *Server) Close() {
+	s.streams.endAll()
+	s.names.closeAll()
+}
 
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body := &requestBody{w: w, r: r, memory: s.memory}
 	defer body.release()
 
-	route, result, err := s.serve(r, body)
+	route, c, err := s.parseRequest(r)
 	if err != nil {
-		body.release()
-		body.discardRest()
-		refuse(w, err)
+		body.refuse(err)
 		return
 	}
+	defer func() {
+		if c.stream != nil {
+			s.streams.putBack(c.stream, c.streamContinues)
+		}
+	}()
+	result, err := s.serve(r.Context(), route, c, body)
+	if err != nil {
+		body.refuse(err)
+		return
+	}
+	defer clear(result)
+	if !body.isLarge() && !route.feedsStream {
+		httpserver.Write(w, http.StatusOK, route.mediaType, result)
+		return
+	}
+
 	if body.isLarge() { // a client that stops reading must not keep the memory
 		deadline := time.Now().Add(pace.Time(int64(len(result))))
 		_ = http.NewResponseController(w).SetWriteDeadline(deadline) // only the ResponseWriters of tests lack deadlines
 	}
-	httpserver.Write(w, http.StatusOK, route.mediaType, result)
-	clear(result)
+	if err := httpserver.Send(w, http.StatusOK, route.mediaType, result); err != nil {
+		c.streamContinues = false // a part of its output is lost, so its end must not succeed
+		if !errors.Is(err, agent.ErrNotRecorded) {
+			s.conn.Log.Warn("a reply was cut short, because the client has gone or reads too slowly",
+				"name", c.name, "bytes", len(result), "error", err)
+		}
+	}
 }
 
-// serve checks everything else before it reads the body, so that a bad request takes no memory.
-func (s *Server) serve(r *http.Request, body *requestBody) (*route, []byte, error) {
+// parseRequest checks everything but the body, so that a bad request takes no memory.
+func (s *Server) parseRequest(r *http.Request) (*route, *call, error) {
 	// Browsers send one of these headers with every POST, and other clients send neither. A page cannot know the token anyway.
 	if r.Header.Get("Origin") != "" || r.Header.Get("Sec-Fetch-Site") != "" {
 		return nil, nil, refusalf(codeBrowser, "the agent does not answer web pages: call it from your server")
@@ -84,56 +108,49 @@ func (s *Server) serve(r *http.Request, body *requestBody) (*route, []byte, erro
 		return nil, nil, refusalf(codeNotFound, "a route begins with one of %s", strings.Join(slices.Sorted(maps.Keys(routes)), ", "))
 	}
 	c, err := route.parse(r, rest)
-	if err != nil {
-		return nil, nil, err
-	}
+	return route, c, err
+}
+
+// serve reads the body, and returns the result of a call.
+func (s *Server) serve(ctx context.Context, route *route, c *call, body *requestBody) (_ []byte, err error) {
 	var hasRest bool
 	c.body, hasRest, err = body.readStart(route.maxBody)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	succeeded := false
 	if route.hasName {
 		keys, done, err := s.names.use(c.name)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		defer func() { done(succeeded) }()
 		c.keys = keys
 	}
-	ctx, cancel := s.limitWait(r.Context())
-	defer cancel()
-	var result []byte
-	if hasRest {
-		result, err = s.serveLarge(ctx, route, c, body)
-	} else {
-		result, err = route.serve(s, ctx, c)
+	if hasRest && route.ignoresRest {
+		httpserver.DiscardBody(body.w, body.r)
+		hasRest = false
 	}
-	succeeded = err == nil
-	return route, result, err
-}
-
-// serveLarge answers a call of which only the start of the body has been read.
-func (s *Server) serveLarge(ctx context.Context, route *route, c *call, body *requestBody) (_ []byte, err error) {
-	switch {
-	case route.ignoresRest:
-		body.discardRest()
-		return route.serve(s, ctx, c)
-	case route.needsNoAnswer:
-		c.rest, err = body.readRest(route.maxBody)
+	if hasRest || route.feedsStream {
+		if err := s.awaitCluster(ctx, route, c); err != nil {
+			return nil, err
+		}
+	}
+	if hasRest {
+		c.body, err = body.readAll(c.body, route.maxBody)
 		if err != nil {
 			return nil, err
 		}
-		return route.serve(s, ctx, c)
 	}
-	conv, err := route.begin(s, ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	rest, err := body.readRest(route.maxBody)
-	if err != nil {
-		return nil, err
-	}
-	const last = true
-	return conv.convert(last, rest)
+	ctx, cancel := s.limitWait(ctx)
+	defer cancel()
+	result, err := route.serve(s, ctx, c)
+	succeeded = err == nil
+	return result, err
+}
+
+func (s *Server) awaitCluster(ctx context.Context, route *route, c *call) error {
+	ctx, cancel := s.limitWait(ctx)
+	defer cancel()
+	return route.await(s, ctx, c)
 }

@@ -1,213 +1,182 @@
 package sealapi
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"errors"
-	"io"
-	"maps"
+	"net/http"
 	"sync"
 	"time"
-
-	"github.com/claviger/claviger/internal/sealing"
 )
 
 const (
 	maxStreams = 64
-	streamIdle = 10 * time.Minute // after which a stream's place may be taken
-
-	// lookAhead is more than a sealed chunk and one byte. With that much input left, a reader cannot reach its end.
-	lookAhead = 128 << 10
+	// streamIdle is the time without a request after which a stream ends.
+	streamIdle = 10 * time.Minute
+	// crowdedIdle replaces streamIdle for the oldest stream, if a new one needs its place. So crashed clients block nobody for long.
+	crowdedIdle = 30 * time.Second
 )
-
-// converter seals or opens one blob, whose input arrives in pieces. It has its key, so it never waits for the cluster.
-type converter interface {
-	// convert returns as much output as the input so far determines. With last, that is all the rest.
-	convert(last bool, pieces ...[]byte) ([]byte, error)
-}
-
-type sealer struct {
-	out    bytes.Buffer
-	writer io.WriteCloser
-}
-
-func (s *Server) beginSealing(ctx context.Context, c *call) (_ converter, err error) {
-	result := &sealer{}
-	result.writer, err = c.keys.Writer(ctx, &result.out, c.additionalData)
-	if err != nil {
-		return nil, err
-	}
-	traceBlob(ctx, result.out.Bytes())
-	_, err = result.writer.Write(c.body)
-	return result, err
-}
-
-func (s *sealer) convert(last bool, pieces ...[]byte) ([]byte, error) {
-	s.out.Grow(totalSize(pieces) + lookAhead)
-	for _, piece := range pieces {
-		if _, err := s.writer.Write(piece); err != nil {
-			return nil, err
-		}
-	}
-	if last {
-		if err := s.writer.Close(); err != nil {
-			return nil, err
-		}
-	}
-	result := s.out.Bytes()
-	s.out = bytes.Buffer{}
-	return result, nil
-}
-
-type opener struct {
-	pieces [][]byte // of the blob, which the reader has not taken yet
-	reader io.Reader
-}
-
-func (s *Server) beginOpening(ctx context.Context, c *call) (_ converter, err error) {
-	result := &opener{pieces: [][]byte{c.body}}
-	result.reader, err = c.keys.Reader(ctx, result, c.additionalData)
-	if err != nil {
-		return nil, err
-	}
-	traceBlob(ctx, c.body)
-	return result, nil
-}
-
-// Read gives the pieces to o.reader.
-func (o *opener) Read(p []byte) (int, error) {
-	for len(o.pieces) > 0 && len(o.pieces[0]) == 0 {
-		o.pieces = o.pieces[1:]
-	}
-	if len(o.pieces) == 0 {
-		return 0, io.EOF
-	}
-	n := copy(p, o.pieces[0])
-	o.pieces[0] = o.pieces[0][n:]
-	return n, nil
-}
-
-func (o *opener) convert(last bool, pieces ...[]byte) ([]byte, error) {
-	o.pieces = append(o.pieces, pieces...)
-	result := make([]byte, 0, totalSize(o.pieces)+1) // the plaintext is shorter than its chunks
-	for last || totalSize(o.pieces) > lookAhead {
-		n, err := o.reader.Read(result[len(result):cap(result)]) // takes one chunk
-		result = result[:len(result)+n]
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			clear(result)
-			return nil, err
-		}
-	}
-	o.pieces = [][]byte{bytes.Join(o.pieces, nil)} // a copy, so that the request's memory is free again
-	return result, nil
-}
-
-func totalSize(pieces [][]byte) (size int) {
-	for _, piece := range pieces {
-		size += len(piece)
-	}
-	return size
-}
 
 // stream is a converter that several requests use in turn.
 type stream struct {
 	converter
-	name     string
-	offset   uint64 // bytes of input so far
-	lastUsed time.Time
+	id, name    string
+	releaseName func() // its keys stay open until then, so that they still learn of a revocation
+
+	turn   sync.Mutex // held by a request until its reply has been sent
+	offset uint64     // bytes of input so far; guarded by turn
+
+	idleSince time.Time // zero during a request; guarded by streams.mu
+	expiry    *time.Timer
 }
 
 // streams holds the streams between their requests. The zero value is ready for concurrent use.
 type streams struct {
 	mu   sync.Mutex
-	byID map[string]*stream // nil while a request has the stream
+	byID map[string]*stream
 }
 
-func (s *streams) add(st *stream) (id string, _ error) {
+func (s *streams) add(st *stream) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.byID, func(_ string, old *stream) bool { return old != nil && time.Since(old.lastUsed) > streamIdle })
-	if len(s.byID) >= maxStreams {
-		return "", refusalf(codeBusy, "%d streams are open already; end each with stream-end, also after an error of your own", maxStreams)
+	if len(s.byID) >= maxStreams && !s.removeOldestIdle() {
+		return refusalf(codeBusy, "%d streams are open already; end each with stream-end, also after an error of your own", maxStreams)
 	}
 	if s.byID == nil {
 		s.byID = map[string]*stream{}
 	}
-	id = rand.Text()
-	st.lastUsed = time.Now()
-	s.byID[id] = st
-	return id, nil
+	st.id = rand.Text()
+	st.idleSince = time.Now()
+	st.expiry = time.AfterFunc(streamIdle, func() { s.end(st) })
+	s.byID[st.id] = st
+	return nil
 }
 
-// take gives a stream to one request, which must then call putBack.
-func (s *streams) take(name, id string) (*stream, error) {
+// removeOldestIdle reports whether a stream has been idle for crowdedIdle. The caller holds s.mu.
+func (s *streams) removeOldestIdle() bool {
+	var oldest *stream
+	for _, st := range s.byID {
+		if !st.idleSince.IsZero() && (oldest == nil || st.idleSince.Before(oldest.idleSince)) {
+			oldest = st
+		}
+	}
+	if oldest == nil || time.Since(oldest.idleSince) < crowdedIdle {
+		return false
+	}
+	s.remove(oldest)
+	return true
+}
+
+// remove forgets a stream, and with it its key. The caller holds s.mu.
+func (s *streams) remove(st *stream) {
+	if s.byID[st.id] != nil {
+		delete(s.byID, st.id)
+		st.expiry.Stop()
+		st.releaseName()
+	}
+}
+
+func (s *streams) end(st *stream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	st := s.byID[id]
-	if st == nil || st.name != name {
-		return nil, refusalf(codeStream, "the stream has ended or failed, was idle for too long, or is in use; begin it again")
+	s.remove(st)
+}
+
+func (s *streams) endAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, st := range s.byID {
+		s.remove(st)
 	}
-	s.byID[id] = nil
+}
+
+var errNoStream = refusalf(codeStream, "the stream has ended or failed, or was idle for too long; begin it again")
+
+// take gives a stream to one request, which must then call putBack. It waits for the previous request, because a client can have all of
+// a reply before the agent knows that.
+func (s *streams) take(name, id string) (*stream, error) {
+	s.mu.Lock()
+	st := s.byID[id]
+	s.mu.Unlock()
+	if st == nil || st.name != name {
+		return nil, errNoStream
+	}
+	st.turn.Lock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byID[id] == nil {
+		st.turn.Unlock()
+		return nil, errNoStream
+	}
+	st.idleSince = time.Time{}
+	st.expiry.Stop()
 	return st, nil
 }
 
-// putBack forgets the stream if st is nil.
-func (s *streams) putBack(id string, st *stream) {
+// putBack ends the stream, unless it continues.
+func (s *streams) putBack(st *stream, continues bool) {
+	defer st.turn.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if st == nil {
-		delete(s.byID, id)
+	if !continues || s.byID[st.id] == nil {
+		s.remove(st)
 		return
 	}
-	st.lastUsed = time.Now()
-	s.byID[id] = st
+	st.idleSince = time.Now()
+	st.expiry.Reset(streamIdle)
 }
 
 func (s *Server) sealStream(ctx context.Context, c *call) ([]byte, error) {
-	return s.beginStream(ctx, c, (*Server).beginSealing)
+	return s.beginStream(ctx, c, beginSealing)
 }
 
 func (s *Server) unsealStream(ctx context.Context, c *call) ([]byte, error) {
-	return s.beginStream(ctx, c, (*Server).beginOpening)
+	return s.beginStream(ctx, c, beginOpening)
 }
 
-func (s *Server) beginStream(ctx context.Context, c *call, begin beginFunc) ([]byte, error) {
-	conv, err := begin(s, ctx, c)
+func (s *Server) beginStream(ctx context.Context, c *call, begin func(context.Context, *call) (converter, error)) ([]byte, error) {
+	conv, err := begin(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.streams.add(&stream{converter: conv, name: c.name, offset: uint64(len(c.body))})
-	return []byte(id), err
+	_, done, err := s.names.use(c.name)
+	if err != nil {
+		return nil, err
+	}
+	const succeeded = false // each request counts by itself
+	st := &stream{converter: conv, name: c.name, offset: uint64(len(c.body)), releaseName: func() { done(succeeded) }}
+	if err := s.streams.add(st); err != nil {
+		st.releaseName()
+		return nil, err
+	}
+	return []byte(st.id), nil
+}
+
+// awaitStream takes the call's stream, and waits for the cluster. The stream ends with the call, unless c.streamContinues is set.
+func (s *Server) awaitStream(ctx context.Context, c *call) (err error) {
+	c.stream, err = s.streams.take(c.name, c.item)
+	if err != nil {
+		return err
+	}
+	if c.number != c.stream.offset {
+		return refusalf(codeStream, "the stream has received %d bytes, and this piece has the offset %d; begin it again",
+			c.stream.offset, c.number)
+	}
+	err = c.stream.awaitKey(ctx)
+	c.streamContinues = err == nil || codeOf(err).status == http.StatusServiceUnavailable // the piece can be sent again
+	return err
 }
 
 func (s *Server) continueStream(_ context.Context, c *call) ([]byte, error) {
-	return s.feedStream(c, false)
+	return c.feedStream(false)
 }
 
-func (s *Server) endStream(_ context.Context, c *call) ([]byte, error) { return s.feedStream(c, true) }
+func (s *Server) endStream(_ context.Context, c *call) ([]byte, error) { return c.feedStream(true) }
 
 // feedStream ends the stream with any error. A piece is never converted twice, because that could use a nonce again.
-func (s *Server) feedStream(c *call, last bool) (result []byte, err error) {
-	st, err := s.streams.take(c.name, c.item)
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil || last {
-			st = nil
-		}
-		s.streams.putBack(c.item, st)
-	}()
-	if err := c.keys.Ready(); errors.Is(err, sealing.ErrDenied) {
-		return nil, err
-	}
-	if c.number != st.offset {
-		return nil, refusalf(codeStream, "the stream has received %d bytes, and this piece has the offset %d; begin it again", st.offset, c.number)
-	}
-	st.offset += uint64(len(c.body) + len(c.rest))
-	return st.convert(last, c.body, c.rest)
+func (c *call) feedStream(last bool) ([]byte, error) {
+	c.streamContinues = false
+	c.stream.offset += uint64(len(c.body))
+	result, err := c.stream.convert(c.body, last)
+	c.streamContinues = err == nil && !last
+	return result, err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // convert sends input through a stream in pieces of the given size. It returns the output, or the first error as call does.
@@ -96,6 +97,27 @@ func TestRevocationEndsAStream(t *testing.T) {
 	cluster.Revoke("shop")
 	f.await("403 denied", "POST seal/orders", plaintext, row7...)
 	f.want("403 denied", "POST stream/orders/"+id+"?offset=0", plaintext)
+}
+
+func TestRotationEndsASealingStream(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	cluster := agenttest.NewCluster(t)
+	f := startAgent(t, cluster.Guest("shop", "1h"))
+	blob := f.call("POST seal/orders", plaintext, row7...)
+	sealing, ending := f.call("POST seal-stream/orders", "", row7...), f.call("POST seal-stream/orders", "", row7...)
+	opening, disabled := f.call("POST unseal-stream/orders", blob, row7...), f.call("POST unseal-stream/orders", blob, row7...)
+	endOfBlob := fmt.Sprint("?offset=", len(blob))
+
+	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+	f.await("true", "POST outdated/orders", blob)
+	f.want("409 stream", "POST stream/orders/"+sealing+"?offset=0", strings.Repeat("x", 200_000))
+	f.want("409 stream", "POST stream-end/orders/"+ending+"?offset=0", "")
+	f.want(plaintext, "POST stream-end/orders/"+opening+endOfBlob, "")
+
+	cluster.Sign("shop", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+	f.await("409 key_version", "POST unseal/orders", blob, row7...)
+	f.want("409 key_version", "POST stream-end/orders/"+disabled+endOfBlob, "")
 }
 
 func (f *fixture) prepareState(after, data string) string {

@@ -114,6 +114,8 @@ func (d *Door) serve(ctx context.Context, a *agent.Agent, l *listener) error {
 		config.Memory = smallRequests + sealapi.Memory // otherwise large responses would evict other connections
 	}
 	config.Handler = s.withAudit(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// net/http cancels a request whose client has only finished sending (golang/go#18527). The agent bounds each wait by itself.
+		r = r.WithContext(context.WithoutCancel(r.Context()))
 		if isForSealAPI(r) {
 			sealAPI.ServeHTTP(w, r)
 			return

@@ -93,6 +93,7 @@ func statusOf(err error) int {
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	answer, err := s.route(w, r)
 	if err != nil {
+		httpserver.DiscardBody(w, r)
 		texts := []string{err.Error()}
 		if errors.Is(err, agent.ErrNotFound) {
 			texts = texts[:0] // Vault's Go client recognizes "no such secret" only by an empty list
