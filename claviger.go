@@ -45,8 +45,7 @@ func Open(ctx context.Context, pin embed.FS, name string) (*Keys, error) {
 //
 // A blob is binary, and about 220 bytes longer than a short plaintext. So seal a whole row instead of each column.
 //
-// The cluster records that the program has blobs, and refuses to retire their key versions until the approvers declare with
-// 'claviger key moved' that all blobs were sealed again.
+// The cluster records that the program has blobs, and 'claviger key inventory' lists the oldest version that they may need.
 func (k *Keys) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
 	return (*sealing.Keys)(k).Seal(ctx, plaintext, additionalData)
 }
@@ -99,7 +98,7 @@ func (k *Keys) Ready() error {
 }
 
 // Key returns a 32-byte key for another library, such as an encrypted database. The name has 1 to 128 visible ASCII characters. Each
-// call asks the cluster, which protects the version from retirement.
+// call asks the cluster, which lists the version in the policy's inventory.
 //
 // The cluster records each name for good, and a policy has capacity for roughly 10,000 to 20,000. So do not use a name for each
 // tenant or row. Derive such keys from one key, as the example shows.
