@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -38,39 +37,28 @@ func (s *Session) Apply(ctx context.Context, documents []*govern.Document, optio
 	defer release()
 	s.dryRun = options.DryRun
 
-	// Once the cluster has stopped answering, do not wait out a timeout for each remaining policy.
-	var outage error
-	try := func(step func() (*Plan, error)) Outcome {
-		if outage != nil {
-			return Outcome{Err: outage}
-		}
-		p, err := step()
-		if errors.Is(err, context.DeadlineExceeded) {
-			outage = errorf(CodeUnavailable, "skipped, because the cluster has stopped answering")
-		}
-		if err != nil {
-			return Outcome{Err: err}
-		}
-		return Outcome{Plan: p}
-	}
-
-	outcomes := make([]Outcome, len(documents))
+	batch := &policyBatch{outcomes: make([]Outcome, len(documents))}
+	var planning, signing []policyStep
 	for i, d := range documents {
-		outcomes[i] = try(func() (*Plan, error) { return s.planFrom(ctx, gate.FromFile, fromCheckout(d, options.Create)) })
+		plan := func() (*Plan, error) { return s.planFrom(ctx, gate.FromFile, fromCheckout(d, options.Create)) }
+		planning = append(planning, policyStep{i, plan})
 	}
-	for i, planned := range outcomes {
-		if planned.Err != nil || !options.signs(planned.Plan) {
-			continue
+	batch.runAll(planning)
+
+	for i, planned := range batch.outcomes {
+		p := planned.Plan
+		switch {
+		case planned.Err != nil || !options.signs(p):
+		case !p.IsDone():
+			signing = append(signing, policyStep{i, func() (*Plan, error) { return s.addMissingApprovals(ctx, p) }})
+		case len(p.reverted) > 0:
+			signing = append(signing, policyStep{i, func() (*Plan, error) { return s.withdrawReverted(ctx, p) }})
+		default:
+			batch.runStep(policyStep{i, func() (*Plan, error) { return s.keepHistory(ctx, p) }})
 		}
-		step := s.keepHistory
-		if !planned.Plan.IsDone() {
-			step = s.addMissingApprovals
-		} else if len(planned.Plan.reverted) > 0 {
-			step = s.withdrawReverted
-		}
-		outcomes[i] = try(func() (*Plan, error) { return step(ctx, planned.Plan) })
 	}
-	return outcomes, nil
+	batch.runAll(signing)
+	return batch.outcomes, nil
 }
 
 func (o ApplyOptions) signs(p *Plan) bool {

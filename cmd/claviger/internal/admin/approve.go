@@ -76,6 +76,8 @@ func (s *Session) signWith(ctx context.Context, keys []string, cleared gate.Clea
 	if len(keys) == 0 {
 		return nil, cli.Usagef("there is no key to sign with: specify one with --key")
 	}
+	s.reader.signing.Lock()
+	defer s.reader.signing.Unlock()
 	if err := s.reader.Cluster.OpenAndAnnounceSigning(); err != nil {
 		return nil, err
 	}

@@ -4,19 +4,28 @@ import (
 	"context"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/kds/client"
 )
 
 // connection holds attested clients, which several requests can share.
 type connection struct {
 	*connect.View
 	members *connect.Members
+	asking  chan struct{} // a lock for members
 }
 
 func newConnection(v *connect.View) *connection {
-	return &connection{View: v, members: v.Members()}
+	return &connection{View: v, members: v.Members(), asking: make(chan struct{}, 1)}
 }
 
-// shareConnection makes all requests use one connection, until release is called. The reader is then not safe for concurrent use.
+// askMembers is connect.Members.Ask for all members, and is safe for concurrent use.
+func (c *connection) askMembers(ctx context.Context, ask func(ctx context.Context, i int, c *client.Client) error) []error {
+	c.asking <- struct{}{} // the holder's context has a timeout too
+	defer func() { <-c.asking }()
+	return c.members.Ask(ctx, c.Now.Members, ask)
+}
+
+// shareConnection makes all requests use one connection, until release is called. No request may run during either call.
 func (r *Reader) shareConnection(ctx context.Context) (release func(), err error) {
 	var view connect.View
 	err = r.Cluster.WithCompliantMember(ctx, func(_ context.Context, v *connect.View) (err error) {

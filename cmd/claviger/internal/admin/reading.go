@@ -37,8 +37,10 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 		return "", nil, cli.Usagef("--key is missing: specify your SSH key; only team members and approvers can list policies, secrets and their use. 'claviger policy show' needs no key")
 	}
 	var c api.Cluster
+	var now time.Time
 	err = r.withView(ctx, func(_ context.Context, v *connect.View) error {
 		c = v.Now
+		now = v.Target.Now()
 		return nil
 	})
 	if err != nil {
@@ -50,7 +52,7 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 		Cluster:  c.ClusterID,
 		Epoch:    c.Epoch,
 		Name:     team,
-		Expires:  r.Cluster.Now().UTC().Format(time.DateOnly),
+		Expires:  now.UTC().Format(time.DateOnly),
 	}
 	text, err := st.Marshal()
 	if err != nil {
@@ -138,7 +140,7 @@ func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (
 
 	err = r.withConnection(ctx, func(ctx context.Context, c *connection) (err error) {
 		answers := make([]api.Usage, len(c.Now.Members))
-		errs := c.members.Ask(ctx, c.Now.Members, func(ctx context.Context, i int, member *client.Client) (err error) {
+		errs := c.askMembers(ctx, func(ctx context.Context, i int, member *client.Client) (err error) {
 			answers[i], err = member.Usage(ctx, req)
 			return err
 		})

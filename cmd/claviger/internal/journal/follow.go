@@ -75,6 +75,10 @@ func followFile(s *cli.Streams, path string) ([]Entry, error) {
 
 	followed.Lock()
 	defer followed.Unlock()
+	info, err = file.Stat() // this process may have appended meanwhile
+	if err != nil {
+		return nil, err
+	}
 	f := followed.files[path]
 	if f == nil || !f.isStartOf(file, info) {
 		if len(followed.files) >= maxFollowed {

@@ -166,7 +166,9 @@ func appendLines(path string, text []byte) error {
 		}
 	}
 
+	followed.Lock() // so that no goroutine of this process reads half of a line, and reports it as damage
 	_, err = f.Write(text)
+	followed.Unlock()
 	return errors.Join(err, f.Sync(), durable.SyncDir(filepath.Dir(path)))
 }
 

@@ -205,6 +205,28 @@ func TestApplyIsSafeToRepeatAfterAnOutage(t *testing.T) {
 	})
 }
 
+// More policies than are handled at a time, all of which write to the same journals.
+func TestApplyHandlesManyPoliciesAtOnce(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		const count = 10
+		writeAll := func(images ...string) {
+			for i := range count {
+				s.writePolicy(fmt.Sprint("app-", i), images...)
+			}
+		}
+		writeAll("old", "new")
+		s.expectExit(0, applyFolder+" --create --key alice", "1 unchanged, 10 applied")
+		writeAll("new")
+		for _, file := range s.runApply(0, bothKeys).Policies[:count] {
+			if file.State != admin.Applied || "policies/"+strings.TrimPrefix(file.Document.Policy, "acme/")+".yaml" != file.File {
+				s.t.Errorf("%s: %s is %s, want that file's policy applied", file.File, file.Document.Policy, file.State)
+			}
+		}
+		writeAll("old", "new")
+		s.expectExit(1, applyFolder+bothKeys, "REVOKED build", "1 unchanged, 10 failed")
+	})
+}
+
 // BenchmarkApplyPlan plans a folder against three nodes on loopback. The nodes run in this process, so the allocations include theirs.
 func BenchmarkApplyPlan(b *testing.B) {
 	for _, count := range []int{50, 500} {
