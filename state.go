@@ -29,6 +29,9 @@ func File(name string) Store { return sealing.File(name) }
 // The name has 1 to 128 visible ASCII characters, and must not come from the host. A policy has capacity for 16,384 states, and never
 // frees one. So use a few, and none for each row. To protect a database, keep its root hash in a state.
 //
+// A stored blob whose writer has stopped before its commit is committed by this call, unless the keys were rotated meanwhile. A revoked
+// build could have forged such a blob, so the error matches [ErrStale], and says how the approvers can accept it.
+//
 // Each call asks the cluster. After a restore of the cluster that lost entries, the call brings the cluster up to date by itself. Until
 // the first such call, the host can present any blob from the time of the snapshot on.
 func (k *Keys) ReadState(ctx context.Context, name string, store Store) ([]byte, error) {
@@ -42,7 +45,7 @@ func (k *Keys) ReadState(ctx context.Context, name string, store Store) ([]byte,
 // stop the program before the commit, and because change runs again if another process has been faster. An error of change is returned
 // as it is, and leaves the state alone. After any other error, the update may still take effect, until the next one is committed.
 //
-// Each update seals the data with the newest key version. So to finish a rotation, update every state once.
+// Each update seals the data with the newest key version. Read every state before a rotation, and update it once afterwards.
 func (k *Keys) UpdateState(ctx context.Context, name string, store Store, change func(data []byte) ([]byte, error)) ([]byte, error) {
 	return (*sealing.Keys)(k).UpdateState(ctx, name, store, change)
 }

@@ -5,17 +5,19 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/kds/client"
 )
 
 // A state is a blob whose digest is in a rollback register. A writer prepares the next blob, stores it, and commits it. Opening
 // accepts the blob that the register names. It also accepts its direct successor, and commits that. So a crash at any step needs
-// no code of its own, and of two clones only one can continue.
+// no code of its own, and of two clones only one can continue. state_successor.go says which successors are trusted.
 
 const (
 	// positionLease is how long an answer about a register saves asking again. The swap still decides, so the lease only bounds
@@ -38,6 +40,8 @@ type position struct {
 type positions struct {
 	mu     sync.Mutex
 	byName map[string]position
+
+	prepared preparedBlobs
 }
 
 // recentAt returns a state's position if it has that digest, and its lease has not ended.
@@ -108,7 +112,9 @@ func (k *Keys) PrepareState(ctx context.Context, name string, after Digest, data
 	if err != nil {
 		return nil, k.conn.explainError(ctx, err)
 	}
-	return append(header, sealed...), nil
+	blob := append(header, sealed...)
+	k.positions.prepared.add(sha256.Sum256(blob))
+	return blob, nil
 }
 
 // OpenState returns the data of a state's newest blob. If the blob directly follows the newest, it becomes the newest first.
@@ -117,7 +123,7 @@ func (k *Keys) OpenState(ctx context.Context, name string, blob []byte) ([]byte,
 	return k.openState(ctx, name, blob, isCommit)
 }
 
-// CommitState is like OpenState, for the writer of a blob. It returns ErrStale only if the blob has never been the newest.
+// CommitState is like OpenState, for the writer of a blob. It returns ErrStale only if the cluster has no commit of the blob.
 func (k *Keys) CommitState(ctx context.Context, name string, blob []byte) ([]byte, error) {
 	const isCommit = true
 	return k.openState(ctx, name, blob, isCommit)
@@ -158,8 +164,8 @@ func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit
 		return nil, k.conn.explainError(ctx, err)
 	}
 	// 3. A remembered position has the digest of the predecessor, so only a fresh answer can accept the blob.
-	if current.digest == h.previous && current.version+1 == h.version {
-		current, err = c.swapTo(ctx, h, own, isCommit)
+	if h.follows(current) {
+		current, err = c.commitSuccessor(ctx, h, own, blob[size:], isCommit)
 	}
 	if err == nil && current.digest == own && isCommit { // a reader may have been first, which is no write
 		if err = c.register.Settle(ctx, current.version, own); err != nil {
@@ -177,6 +183,7 @@ func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit
 		clear(data)
 		return nil, err
 	}
+	k.positions.prepared.remove(own)
 	return data, nil
 }
 
@@ -233,9 +240,12 @@ func (c *stateCall) staleError(blobIs string, own Digest, current position) erro
 }
 
 func (c *stateCall) explainRegisterError(ctx context.Context, err error) error {
+	// The registers' errors are named after the package of stores, which a program with states does not use.
+	err = refusal.Reword(err, strings.ReplaceAll(err.Error(), "persist: ", ""))
 	switch {
 	case errors.Is(err, register.ErrUnconfirmed):
-		return withKind(ErrUnconfirmed, err)
+		return fmt.Errorf("%w: read the state %s, and every other one, from its newest blob before anybody confirms its register: %w",
+			ErrUnconfirmed, c.name, err)
 	case matchesAny(err, register.ErrRolledBack, register.ErrConflict):
 		return fmt.Errorf("%w: %w", ErrStale, err)
 	case matchesAny(err, client.ErrRegisterRoom, register.ErrRemoved):

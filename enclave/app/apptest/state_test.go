@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/seal"
 )
 
 const fixedStateSeeds = 6
@@ -28,9 +29,11 @@ var (
 	stateSeedCount = flag.Uint64("state.seeds", fixedStateSeeds, "the number of its sequences")
 )
 
-// TestStateIsNeverRolledBack plays generated sequences of updates, crashes, clones, rollbacks, outages, rotations and restores.
+// TestStateIsNeverRolledBack plays generated sequences of updates, crashes, clones, rollbacks, outages, rotations, restores and
+// forgeries with an old key.
 // Each update appends a new word to the data, so the model is one text: whatever a call returns must begin with all that any call has
-// returned before. And the copy with the newest blob must open whenever the cluster works. For each seed, it also plays a restoreSequence.
+// returned before. And the copy with the newest blob must open whenever the cluster works, at the latest after the acceptance that a
+// rotation makes necessary. For each seed, it also plays a restoreSequence.
 func TestStateIsNeverRolledBack(t *testing.T) {
 	events := map[string]int{}
 	for seed := *firstStateSeed; seed < *firstStateSeed+*stateSeedCount; seed++ {
@@ -56,7 +59,10 @@ func TestStateIsNeverRolledBack(t *testing.T) {
 	for _, event := range slices.Sorted(maps.Keys(events)) {
 		t.Logf("%d times %s", events[event], event)
 	}
-	for _, event := range []string{"a refused copy", "a crash", "a restore", "a race", "a second restore", "a late receipt", "an acceptance"} {
+	for _, event := range []string{
+		"a refused copy", "a crash", "a restore", "a race", "a second restore", "a late receipt", "an acceptance",
+		"a forged successor", "an acceptance after a rotation",
+	} {
 		if events[event] == 0 && *stateSeedCount >= fixedStateSeeds {
 			t.Errorf("no sequence had %s", event)
 		}
@@ -111,6 +117,8 @@ type stateSequence struct {
 
 	programs [2]*claviger.Keys
 	disks    [2]*hostDisk
+	oldKey   *seal.Sealer // keeps key version 1, as a revoked build would
+	rotated  bool
 
 	restoreSnapshot func()
 	rotations       int    // since the snapshot
@@ -135,6 +143,7 @@ func newStateSequence(t *testing.T, network *hostNetwork, seed uint64, events ma
 		s.disks[i] = &hostDisk{stored: s.noteStored}
 		s.restart(i)
 	}
+	s.oldKey = keepFirstKey(t, s.site, s.build)
 	return s
 }
 
@@ -174,6 +183,8 @@ func (s *stateSequence) playRandomStep() {
 		{3, "race", s.race},
 		{2, "wait", func(int) { time.Sleep(2 * time.Second) }},
 		{1, "rotate", s.rotate},
+		{1, "crash and rotate", func(i int) { s.disks[i].blob = s.checkNewestOpens(); s.crash(i); s.rotate(i); s.checkNewestOpens() }},
+		{2, "forge", s.forge},
 		{2, "take or restore a snapshot", s.takeOrRestoreSnapshot},
 	}
 	var lots []int
@@ -234,7 +245,7 @@ func (s *stateSequence) update(i int, disk *hostDisk) error {
 // checkNewestOpens returns the newest copy that opens. There must be one.
 func (s *stateSequence) checkNewestOpens() []byte {
 	for _, blob := range slices.Backward(s.copies) {
-		err := s.read(0, &hostDisk{blob: blob})
+		err := s.readOrAccept(0, blob)
 		if err == nil {
 			return blob
 		}
@@ -244,6 +255,44 @@ func (s *stateSequence) checkNewestOpens() []byte {
 	}
 	s.t.Fatalf("no copy opens. The steps were %q", s.steps)
 	return nil
+}
+
+// readOrAccept reads a true blob. If a rotation has come before its commit, the approvers accept it, as the error advises.
+func (s *stateSequence) readOrAccept(i int, blob []byte) error {
+	err := s.read(i, &hostDisk{blob: blob})
+	if !errors.Is(err, claviger.ErrStale) || !strings.Contains(err.Error(), "a revoked build has forged it") {
+		return err
+	}
+	if !mustGet(s.programs[i].Outdated(s.t.Context(), blob))(s.t) {
+		s.t.Fatalf("a blob with the newest key version is refused: %v. The steps were %q", err, s.steps)
+	}
+	acceptState(s.t, s.policy, "orders/state/words", blob)
+	s.steps = append(s.steps, "(accepted)")
+	s.events["an acceptance after a rotation"]++
+	time.Sleep(2 * time.Second) // people take longer than a program trusts its last answer
+	if err := s.read(i, &hostDisk{blob: blob}); err != nil {
+		s.t.Fatalf("the accepted blob fails with %v. The steps were %q", err, s.steps)
+	}
+	return nil
+}
+
+// forge offers a successor of the newest blob that has the first key version, after a rotation.
+func (s *stateSequence) forge(i int) {
+	newest := s.checkNewestOpens()
+	if !s.rotated || s.random.IntN(3) == 0 {
+		s.rotate(i)
+	}
+	s.checkForgeryFails(i, newest)
+	s.events["a forged successor"]++
+}
+
+func (s *stateSequence) checkForgeryFails(i int, previous []byte) {
+	version := countRegisters(s.t, s.policy, "orders/state/words", previous).Version
+	forged := &hostDisk{blob: forgeSuccessor(s.t, s.oldKey, "words", version+1, previous), stored: s.noteStored}
+	offer := []func(int, *hostDisk) error{s.read, s.update}[s.random.IntN(2)]
+	if err := offer(i, forged); !errors.Is(err, claviger.ErrStale) {
+		s.t.Fatalf("a forged successor: got %v, want ErrStale. The steps were %q", err, s.steps)
+	}
 }
 
 // crash interrupts an update once its blob is stored: before the commit is sent, on its way, or before its reply arrives.
@@ -287,6 +336,7 @@ func (s *stateSequence) race(i int) {
 func (s *stateSequence) rotate(int) {
 	s.policy.Rotate()
 	s.rotations++
+	s.rotated = true
 }
 
 // takeOrRestoreSnapshot shows the program a copy from before the snapshot, and then the newest. A restoreSequence offers the others.
@@ -316,7 +366,10 @@ func (s *stateSequence) takeOrRestoreSnapshot(i int) {
 	if !bytes.Equal(old.blob, s.atSnapshot) {
 		_ = s.read(i, old)
 	}
-	if err := s.read(i, newest); err != nil {
+	if s.rotated {
+		s.checkForgeryFails(i, s.atSnapshot)
+	}
+	if err := s.readOrAccept(i, newest.blob); err != nil {
 		s.t.Fatalf("the newest copy fails after a restore: %v. The steps were %q", err, s.steps)
 	}
 	s.events["a restore"]++
