@@ -3,8 +3,10 @@ package app
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
@@ -143,12 +145,27 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 	}
 	// Expected lists the stores that the backup must contain. The database could hide a store, but the store's register in the cluster
 	// still shows that it exists.
-	t.Expected = func(*persist.Tx) ([]string, error) {
-		if a.cfg.NoFreshnessUnsafe {
-			return a.maps.listOpenStores(), nil
-		}
-		return append(a.maps.listOpenStores(), a.storeNames.storeOf(ownMapName)), nil
+	var known []string
+	var indexErr error
+	if !a.cfg.NoFreshnessUnsafe {
+		known, indexErr = a.maps.listIndexedStores(ctx)
+		known = append(known, a.storeNames.storeOf(ownMapName))
 	}
+	t.Expected = func(*persist.Tx) ([]string, error) { return append(a.maps.listOpenStores(), known...), nil }
+	a.describeStores(ctx, &t)
+	if _, err := w.Table(ctx, &t); err != nil {
+		return err
+	}
+	if indexErr != nil {
+		index := a.storeNames.storeOf(indexMapName)
+		w.Left = slices.DeleteFunc(w.Left, func(l backup.Left) bool { return l.Name == index })
+		w.LeaveOut(index, fmt.Errorf("without this index of the app's maps, others may be missing too: %w", indexErr))
+	}
+	return nil
+}
+
+// describeStores tells a copy of the database which stores are the app's, and how to open them.
+func (a *App) describeStores(ctx context.Context, t *backup.Table) {
 	records := a.keys.records.storeName()
 	t.Owns = func(storeName string) bool {
 		_, ok := a.storeNames.mapOfStore(storeName)
@@ -173,8 +190,6 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		return stores.Keys{Source: a.policyKeys, Name: a.storeNames.registerOfStore(storeName)}
 	}
 	t.Foreign = func(s persist.CopiedStore) bool { return a.isBackupCompleteWithout(ctx, s) }
-	_, err := w.Table(ctx, &t)
-	return err
 }
 
 // isBackupCompleteWithout reports whether a store in the database belongs to another app, or has key records that this app ignores.

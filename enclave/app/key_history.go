@@ -83,8 +83,9 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, visit func(mapNam
 	}
 	names := []string{ownMapName} // always include the app's own map, which this instance may not see
 	for _, storeName := range all {
-		name, _ := a.storeNames.mapOfStore(storeName)
-		names = append(names, name)
+		if name, _ := a.storeNames.mapOfStore(storeName); name != indexMapName { // the index has no data under the app's keys
+			names = append(names, name)
+		}
 	}
 	slices.Sort(names)
 

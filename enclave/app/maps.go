@@ -14,7 +14,7 @@ import (
 // Opening a map asks the cluster. So if Config.Start asks for more than two named maps, each further call also opens up to 15 other
 // existing maps of the app, at the same time. To create many maps quickly, call Map from several goroutines.
 func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
-	return a.maps.getMap(ctx, name)
+	return a.maps.getIndexedMap(ctx, name)
 }
 
 // Files returns the app's encrypted file system with this name, and creates it if needed. The files are stored in the map with the same name,

@@ -32,6 +32,7 @@ const ownerSuffix = ".owner"
 type storeNames struct {
 	app         *App
 	chosenNames sync.Map // map name → store name
+	indexed     sync.Map // the names of the maps that App.Map need not record in the index again
 }
 
 // plainName returns the normal name of a map's store. It is used unless another app has taken it.

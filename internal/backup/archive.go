@@ -26,12 +26,15 @@ const (
 // Writer writes a backup. Add the stores with Store or Table, and then call Close.
 type Writer struct {
 	Manifest
+	to        io.Writer
 	zip       *zip.Writer
 	oldestKey uint64 // the oldest key version that the backup needs so far; 0 until Needs is called
 }
 
 // NewWriter returns a Writer. m identifies the backup's owner, and the Writer fills in its contents.
-func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{Manifest: m, zip: zip.NewWriter(to)} }
+func NewWriter(to io.Writer, m Manifest) *Writer {
+	return &Writer{Manifest: m, to: to, zip: zip.NewWriter(to)}
+}
 
 // Fits returns an error if a manifest cannot list that many file-based stores. Call it before copying the first store.
 func (w *Writer) Fits(stores int) error {
@@ -108,7 +111,8 @@ func (w *hashingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close signs the manifest with key, and finishes the backup. version is the key version of that signing key.
+// Close signs the manifest with key, and finishes the backup. version is the key version of that signing key. If the backup is
+// the response of a Door, Close adds the proof that the request has asked for.
 func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
 	w.Needs(version)
 	if version > 1 { // Keys stays nil while all keys have version 1
@@ -117,7 +121,13 @@ func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
 	if err := w.Sign(key); err != nil {
 		return err
 	}
-	return w.writeManifest()
+	if err := w.writeManifest(); err != nil {
+		return err
+	}
+	if response, ok := w.to.(*lazyResponse); ok {
+		response.addProof(key, &w.Manifest)
+	}
+	return nil
 }
 
 // writeManifest writes the manifest as the last member, and closes the archive.

@@ -47,6 +47,8 @@ const maxRequest = 32 << 20
 // Request is the body of a request for a backup.
 type Request struct {
 	Stores []string `json:"stores"` // the stores whose files the client has found in the data directory
+	// Nonce asks for a proof that the backup was made for this request. See VerifyProof.
+	Nonce []byte `json:"nonce,omitempty"`
 }
 
 // Door is the HTTP endpoint at which a running app or function host serves backups. A client must present a token from
@@ -124,7 +126,7 @@ func (d *Door) ServeAuthorized(w http.ResponseWriter, r *http.Request) {
 	}
 
 	clearDeadlines(http.NewResponseController(w))
-	out := &lazyResponse{w: w}
+	out := &lazyResponse{w: w, nonce: request.Nonce}
 	if err := d.write(r.Context(), request, out); err != nil {
 		if !out.started {
 			httpserver.Refuse(w, http.StatusServiceUnavailable, "failed", err.Error())
@@ -161,6 +163,7 @@ const contentType = "application/zip"
 type lazyResponse struct {
 	w       http.ResponseWriter
 	started bool
+	nonce   []byte // of the request
 }
 
 func (r *lazyResponse) Write(p []byte) (int, error) {

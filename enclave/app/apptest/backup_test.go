@@ -209,7 +209,7 @@ func TestBackupOfAnAppInADatabase(t *testing.T) {
 	for _, s := range b.Stores {
 		registers = append(registers, s.Register)
 	}
-	if err := b.Check(t.Context()); err != nil || !slices.Equal(registers, []string{"diary/store/elsewhere", "diary/store/in-files"}) {
+	if err := b.Check(t.Context()); err != nil || !slices.Equal(registers, []string{"diary/store/claviger-maps", "diary/store/elsewhere", "diary/store/in-files"}) {
 		t.Errorf("it has %q: %v", registers, err)
 	}
 	if len(b.Left) != 1 || b.Left[0].Name != "diary-photos" || !slices.Equal(b.Database.Others, []string{"diary-admin"}) {

@@ -60,9 +60,14 @@ func WriteBackup(
 
 // CopyFiles copies file-based stores into the backup, all as of the same point in time, and returns the names of the copied
 // stores. It fixes that point first, and then calls list for the names of the stores. The callback open must open a store if it is
-// closed, and return the name of the store's rollback register. If a store does not open, the backup omits it and records the reason.
+// closed, and return the name of the store's rollback register. If a store does not open, or a clone has
+// overtaken it, the backup omits it and records the reason.
 func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, files persist.Files, list func() []string,
 	open func(store string) (register string, err error)) (copied []string, err error) {
+	unconfirmed, err := group.Confirm(ctx)
+	if err != nil {
+		return nil, err
+	}
 	moment, err := group.Moment()
 	if err != nil {
 		return nil, err
@@ -83,6 +88,8 @@ func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, file
 			// The store no longer exists, so there is nothing to copy.
 		case err != nil:
 			w.LeaveOut(store, err)
+		case unconfirmed[store] != nil:
+			w.LeaveOut(store, fmt.Errorf("this may not be its newest copy: %w", unconfirmed[store]))
 		case moment.Has(store): // otherwise the store was created after the moment
 			complete, err := w.Store(ctx, moment, files, store, register)
 			if err != nil {

@@ -47,7 +47,7 @@ type report struct {
 	Others      []string           `json:"of_other_apps,omitempty"` // stores in the database that are named like the app's, but are not its own
 	Signed      *bool              `json:"signed,omitempty"`        // the enclave's signature is valid; absent if no cluster was asked
 	Changed     []registers.Behind `json:"changed,omitempty"`       // the stores that differ from their rollback registers
-	Doubt       string             `json:"doubt,omitempty"`         // why data that the app encrypted itself may be unreadable
+	Doubt       string             `json:"doubt,omitempty"`         // why the backup may be outdated, or some of its data unreadable
 	Recovered   bool               `json:"recovered,omitempty"`     // the cluster has been recovered, so Changed may be incomplete
 	Unconfirmed bool               `json:"unconfirmed,omitempty"`   // the recovery lost entries, and the registers are not confirmed yet
 	Directory   string             `json:"directory,omitempty"`     // the directory that the backup was restored to
@@ -93,7 +93,7 @@ func (v *report) printText(w io.Writer) {
 	}
 }
 
-// checkComplete returns an error if stores are missing from the backup, or if some of its data may be unreadable.
+// checkComplete returns an error if stores are missing from the backup, or if there is a doubt about it.
 func (v *report) checkComplete() error {
 	if len(v.LeftOut) > 0 {
 		return fmt.Errorf("%s can be restored, but %d stores are not in it", v.File, len(v.LeftOut))
@@ -113,12 +113,12 @@ func createCommand(s *cli.Streams) *cobra.Command {
 CLAVIGER_DATA of an app). Run it on the same machine. The process keeps serving, and copies all stores at a single point in
 time. The backup is encrypted like the stores and signed by the enclave. The command verifies it before it creates FILE.
 
-With --node, the command uses a function host's management API, and DIR is your cluster folder. It verifies the backup's
-signature with the cluster. The management key needs the role backup or admin.
+With --node, the command uses a function host's management API, and DIR is your cluster folder. It verifies with the cluster
+that the enclave has signed the backup for this request. The management key needs the role backup or admin.
 
 If several hosts or instances share a database, a backup from any one of them contains all their stores.
 
-Damaged or rolled-back stores are skipped. The exit code is then 1, but the other stores can be restored.`,
+Damaged, hidden or outdated stores are skipped. The exit code is then 1, but the other stores can be restored.`,
 		Example: `  claviger backup create data /backups/2026-12-24.backup
   claviger backup create data /backups/2026-12-24.backup --url http://127.0.0.1:17402
   claviger backup create production 2026-12-24.backup --node fn-a.example`,
@@ -183,8 +183,9 @@ func createBackup(ctx context.Context, s *cli.Streams, dir, file, url string, ho
 		return err
 	}
 	defer draft.Drop()
+	var reply hostReply
 	if host != nil {
-		err = host.fetchBackup(ctx, draft)
+		reply, err = host.fetchBackup(ctx, draft)
 	} else {
 		err = backup.Fetch(ctx, dir, url, backup.Request{Stores: names}, draft)
 	}
@@ -207,7 +208,7 @@ func createBackup(ctx context.Context, s *cli.Streams, dir, file, url string, ho
 	v := newReport(file, b)
 	v.Next = []string{"To restore it: " + restoreCommandLine(file, b.Manifest)}
 	if host != nil {
-		if err := host.verifyBackup(ctx, b, v); err != nil {
+		if err := host.verifyNewBackup(ctx, b, reply, v); err != nil {
 			return fmt.Errorf("no backup was created: %w", err)
 		}
 		// Only a backup of files can be restored through a host. That of a database is restored to a database URL.

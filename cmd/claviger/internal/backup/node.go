@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -31,8 +33,8 @@ import (
 
 // nodeFlags holds the flags for reaching a function host through its management API.
 //
-// The commands need not attest the host: a backup is encrypted, and the enclave's signature on it is verified with the
-// cluster.
+// The commands need not attest the host: a backup is encrypted, and the enclave's signatures on it and on the request's
+// nonce are verified with the cluster.
 type nodeFlags struct {
 	address, keyFile, sim string
 }
@@ -50,6 +52,12 @@ type managedHost struct {
 	address   string
 	transport *http.Transport
 	cluster   connect.Flags
+}
+
+// hostReply is what shows that a host has made its backup for this command.
+type hostReply struct {
+	nonce []byte
+	proof string // empty if the host has sent none
 }
 
 // openHost returns a client for the host that --node names, or nil if that flag is not set. folder is the cluster
@@ -111,13 +119,42 @@ func (h *managedHost) post(ctx context.Context, path, contentType string, body i
 	return nil, fmt.Errorf("%s refuses (%d): %+.1000q", h.address, response.StatusCode, problem.Detail)
 }
 
-func (h *managedHost) fetchBackup(ctx context.Context, to io.Writer) error {
-	response, err := h.post(ctx, manageapi.BackupPath, "application/json", strings.NewReader("{}"))
+func (h *managedHost) fetchBackup(ctx context.Context, to io.Writer) (hostReply, error) {
+	nonce := []byte(rand.Text())
+	request, _ := json.Marshal(backup.Request{Nonce: nonce}) // encoding this type cannot fail
+	response, err := h.post(ctx, manageapi.BackupPath, "application/json", bytes.NewReader(request))
 	if err != nil {
-		return err
+		return hostReply{}, err
 	}
 	defer response.Body.Close()
-	return backup.Receive(response, to)
+	if err := backup.Receive(response, to); err != nil {
+		return hostReply{}, err
+	}
+	return hostReply{nonce: nonce, proof: backup.ProofOf(response)}, nil
+}
+
+// verifyNewBackup is like verifyBackup, and also checks that the host has made the backup for this command.
+func (h *managedHost) verifyNewBackup(ctx context.Context, b *backup.Backup, reply hostReply, v *report) error {
+	if err := h.verifyBackup(ctx, b, v); err != nil {
+		return err
+	}
+	return h.cluster.WithCompliantMember(ctx, func(ctx context.Context, c *connect.View) error {
+		key, err := c.Client.PublicKey(ctx, b.KeyRequest())
+		if err != nil {
+			return connect.Unreached(err)
+		}
+		return reply.checkProof(b.Manifest, key.PublicKey, v)
+	})
+}
+
+// checkProof refuses a wrong proof. A missing one is only recorded in v, so that a host can be backed up before its update.
+func (r hostReply) checkProof(m *backup.Manifest, key ed25519.PublicKey, v *report) error {
+	if r.proof == "" {
+		v.Doubt = "it can be restored, but it may be an earlier backup, because the reply has no proof that it is new. " +
+			"Function hosts up to 0.14.0 send none: check the backup's time, update the host, and back it up again"
+		return nil
+	}
+	return m.VerifyProof(key, r.nonce, r.proof)
 }
 
 // verifyBackup checks that a function host of the cluster has signed the backup, and records in v which stores have

@@ -103,7 +103,12 @@ func mayHaveStore(files persist.Files, id wire.ProjectID) bool {
 
 // Backup implements Catalog.
 func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.ProjectID) (wire.ProjectID, error)) error {
-	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, f.listedStores, func(store string) (register string, err error) {
+	inDirectory, err := f.Stores(ctx)
+	if err != nil {
+		return err
+	}
+	listAll := func() []string { return slices.Compact(slices.Sorted(slices.Values(append(f.listedStores(), inDirectory...)))) }
+	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, listAll, func(store string) (register string, err error) {
 		id, _ := ProjectOf(store)
 		keyID, err := open(id)
 		return storeKeyName(keyID), err // a store's rollback register has the same name as its key

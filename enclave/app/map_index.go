@@ -1,0 +1,154 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/workload/stores"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A database can hide a store from its listing, and the cluster cannot list the names of registers. So an app in a database keeps
+// the names of its maps as the keys of one more map, the index. The index's own register shows whether it is hidden or outdated.
+
+const indexMapName = "claviger-maps"
+
+// getIndexedMap implements App.Map.
+func (ms *mapSet) getIndexedMap(ctx context.Context, name string) (*persist.Map, error) {
+	if name == indexMapName {
+		return nil, fmt.Errorf("%w: the map name %s is reserved", ErrConfig, name)
+	}
+	m, err := ms.getMap(ctx, name)
+	if err != nil || name == ownMapName || !m.Shared() || ms.app.cfg.NoFreshnessUnsafe {
+		return m, err
+	}
+	indexed := &ms.app.storeNames.indexed
+	if _, isDone := indexed.Load(name); isDone {
+		return m, nil
+	}
+	if err := ms.addToIndex(ctx, name); err != nil {
+		// The database can cause this error on purpose, so a new map gets no data without its entry. But a lost index must not
+		// lock the app out of its data, and neither must a policy that lists its keys. Backups report both.
+		stats, statsErr := m.Stats()
+		hasData := statsErr == nil && stats.Entries > 0
+		isDenied := errors.Is(err, &api.Problem{Code: api.CodePolicyDenied})
+		if ctx.Err() != nil || (!hasData && !isDenied) {
+			return nil, fmt.Errorf("app: recording the map %q for backups: %w", name, err)
+		}
+		ms.app.Log.Warn("a map could not be recorded for backups", "map", name, "error", err)
+	}
+	indexed.Store(name, nil)
+	return m, nil
+}
+
+// addToIndex records maps. It commits nothing if they are recorded already.
+func (ms *mapSet) addToIndex(ctx context.Context, names ...string) error {
+	recorded, err := ms.readIndex(ctx)
+	if err != nil {
+		return err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool {
+		_, found := slices.BinarySearch(recorded, name)
+		return found
+	})
+	if len(names) == 0 {
+		return nil
+	}
+	index, err := ms.openAndMigrate(ctx, indexMapName)
+	if err != nil {
+		return err
+	}
+	return index.Update(ctx, func(tx *persist.Tx) error {
+		for _, name := range names {
+			if err := tx.Put([]byte(name), nil); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// readIndex returns the recorded names, sorted. It does not create the index.
+func (ms *mapSet) readIndex(ctx context.Context) (names []string, _ error) {
+	exists, err := ms.app.storeNames.clusterKnowsMap(ctx, indexMapName)
+	if err != nil || !exists {
+		return nil, err
+	}
+	index, err := ms.openAndMigrate(ctx, indexMapName)
+	if err != nil {
+		return nil, err
+	}
+	err = index.View(ctx, func(tx *persist.Tx) error {
+		for name := range tx.Keys(nil) {
+			names = append(names, string(name))
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		ms.app.storeNames.indexed.Store(name, nil)
+	}
+	return names, nil
+}
+
+// listIndexedStores returns the stores that the database must have. It first records the maps that the database shows, because
+// earlier releases have recorded none.
+func (ms *mapSet) listIndexedStores(ctx context.Context) (storeNames []string, _ error) {
+	n := &ms.app.storeNames
+	names, err := ms.readIndex(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found, err := ms.findUnindexedMaps(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	if len(found) > 0 {
+		names = append(names, found...)
+		if err := ms.addToIndex(ctx, found...); err != nil {
+			return nil, err
+		}
+	}
+	if len(names) == 0 {
+		return nil, nil
+	}
+	for _, name := range append(names, indexMapName) {
+		if err := n.chooseStoreName(ctx, name); err != nil {
+			return nil, err
+		}
+		storeNames = append(storeNames, n.storeOf(name))
+	}
+	return storeNames, nil
+}
+
+// findUnindexedMaps returns the app's maps in the database that are not among the sorted names.
+func (ms *mapSet) findUnindexedMaps(ctx context.Context, recorded []string) (found []string, _ error) {
+	table, ok := ms.database().(persist.Snapshotter)
+	if !ok {
+		return nil, errCannotList
+	}
+	listed, err := stores.InTable(ctx, table, ms.app.cfg.Name)
+	if err != nil {
+		return nil, err
+	}
+	for _, storeName := range listed {
+		name, isMap := ms.app.storeNames.mapOfStore(storeName)
+		_, isRecorded := slices.BinarySearch(recorded, name)
+		if !isMap || isRecorded || name == ownMapName || name == indexMapName {
+			continue
+		}
+		isOwn, err := ms.app.storeNames.clusterKnowsMap(ctx, name) // the store may be another app's, or made up
+		if err != nil {
+			return nil, err
+		}
+		if isOwn {
+			found = append(found, name)
+		}
+	}
+	return found, nil
+}
