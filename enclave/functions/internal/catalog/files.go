@@ -107,7 +107,9 @@ func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.Pro
 	if err != nil {
 		return err
 	}
-	listAll := func() []string { return slices.Compact(slices.Sorted(slices.Values(append(f.listedStores(), inDirectory...)))) }
+	listAll := func() []string {
+		return slices.Compact(slices.Sorted(slices.Values(append(f.listedStores(), inDirectory...))))
+	}
 	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, listAll, func(store string) (register string, err error) {
 		id, _ := ProjectOf(store)
 		keyID, err := open(id)
