@@ -52,7 +52,7 @@ func TestSameKeyOnBothSides(t *testing.T)         { runAttack(t, attackSameKey) 
 func runAttack(t *testing.T, run func(*testing.T, *fixture) []refusal) {
 	t.Helper()
 	t.Parallel()
-	for _, r := range run(t, newFixture(t)) {
+	for _, r := range append(run(t, newFixture(t)), run(t, newPipelinedFixture(t))...) {
 		if err := r.checkExpectation(); err != nil {
 			t.Error(err)
 		}
@@ -90,8 +90,8 @@ func TestEveryFieldIsBound(t *testing.T) {
 func attackMiddle(t *testing.T, b *fixture) []refusal {
 	serverAddr, server := serveHandshake(t, serverConfig(b, "node"))
 	l := listenLoopback(t)
-	go runTLSProxy(t, l, serverAddr, func(*tls.Config) {})
-	conn, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app"))
+	go runTLSProxy(t, l, serverAddr, b.offer(alpn))
+	conn, err := dialUntilVerdict(t, l.Addr().String(), clientConfig(b, "app"))
 	return expectBothSides("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
 }
 
@@ -112,29 +112,54 @@ func runTLSProxy(t *testing.T, l net.Listener, to string, change func(*tls.Confi
 }
 
 // relayEvidenceFrom returns an Attest function that fetches evidence from the genuine enclave at addr, over the host's own connection.
-func relayEvidenceFrom(t *testing.T, addr string) func(context.Context, [64]byte) (Evidence, error) {
+func relayEvidenceFrom(t *testing.T, b *fixture, addr string) func(context.Context, [64]byte) (Evidence, error) {
 	return func(context.Context, [64]byte) (Evidence, error) {
-		conn, _ := rawTLS(t, addr, nil)
+		conn, _ := rawTLS(t, addr, b.offer(alpn))
 		return serverEvidence(conn)
 	}
 }
 
 // serverEvidence drives the client's first frame by hand and returns what the server sent about itself.
 func serverEvidence(conn *tls.Conn) (Evidence, error) {
-	if err := writeFrame(conn, kindClientHello, clientHello{Protocol: "app/1", WantEvidence: true}); err != nil {
+	if err := conn.Handshake(); err != nil {
 		return Evidence{}, err
 	}
-	var hello serverHello
-	if err := readFrame(conn, kindServerHello, &hello); err != nil {
+	h := framesOf(conn)
+	if err := h.sendClientHello(clientHello2{Protocol: "app/1", WantEvidence: true, Clock: instant.Unix()}); err != nil {
 		return Evidence{}, err
 	}
-	return evidenceOf(hello.Evidence)
+	hello, err := h.readServerHello()
+	if err != nil {
+		return Evidence{}, err
+	}
+	return evidenceOf(hello.Evidence.toV1())
+}
+
+// framesOf returns a handshake that only encodes frames, in the version that conn has negotiated.
+func framesOf(conn *tls.Conn) *handshake {
+	return &handshake{tls: conn, version: channelVersions[conn.ConnectionState().NegotiatedProtocol]}
+}
+
+// presentEvidence sends a client's evidence by hand, over claviger/3 together with a request. It returns the verdict, and hangs up.
+func presentEvidence(t *testing.T, conn *tls.Conn, f evidenceFrame2) error {
+	t.Helper()
+	defer conn.Close()
+	h := framesOf(conn)
+	if err := h.sendEvidence(f); err != nil {
+		t.Fatal(err)
+	}
+	if h.version >= 3 {
+		if _, err := io.WriteString(conn, earlyRequest); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return readFrame(conn, kindAccept, &acceptFrame{})
 }
 
 func attackRelayServer(t *testing.T, b *fixture) []refusal {
 	genuine, _ := serveHandshake(t, serverConfig(b, "node"))
 	host := serverConfig(b, "node")
-	host.Attest, host.Verify = relayEvidenceFrom(t, genuine), nil
+	host.Attest, host.Verify = relayEvidenceFrom(t, b, genuine), nil
 	c, s := connectPair(t, clientConfig(b, "app"), host)
 	return expectBothSides("client", "host", c, s, ErrUnbound, CodeUnbound)
 }
@@ -196,15 +221,12 @@ func attackReplay(t *testing.T, b *fixture) []refusal {
 
 func attackReflection(t *testing.T, b *fixture) []refusal {
 	addr, server := serveHandshake(t, serverConfig(b, "node"))
-	conn, _ := rawTLS(t, addr, nil)
+	conn, _ := rawTLS(t, addr, b.offer(alpn))
 	ev, err := serverEvidence(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: ev.Quote, Collateral: ev.Collateral}); err != nil {
-		t.Fatal(err)
-	}
-	err = readFrame(conn, kindAccept, &acceptFrame{})
+	err = presentEvidence(t, conn, evidenceFrame2{Quote: ev.Quote, Collateral: ev.Collateral})
 	return expectBothSides("server", "host", <-server, outcome{err: err}, ErrUnbound, CodeUnbound)
 }
 
@@ -235,22 +257,22 @@ func attackNoEvidence(t *testing.T, b *fixture) []refusal {
 func attestChangedBinding(t *testing.T, b *fixture, change func(*binding)) (client, server outcome) {
 	t.Helper()
 	addr, out := serveHandshake(t, serverConfig(b, "node"))
-	conn, own := rawTLS(t, addr, nil)
+	conn, own := rawTLS(t, addr, b.offer(alpn))
 	if _, err := serverEvidence(conn); err != nil {
 		t.Fatal(err)
 	}
 	cs := conn.ConnectionState()
 	bound := binding{Protocol: "app/1", Role: RoleClient, ClusterID: cluster, Epoch: 3,
 		Exporter: must(exporterOf(cs)), ClientKey: own, ServerKey: must(peerKeyHash(cs.PeerCertificates))}
+	if b.pipelined {
+		bound.Label = bindingLabel2
+	}
 	change(&bound)
 	ev, err := b.newAttester("app")(t.Context(), bound.reportData())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: ev.Quote, Collateral: ev.Collateral}); err != nil {
-		t.Fatal(err)
-	}
-	client.err = readFrame(conn, kindAccept, &acceptFrame{})
+	client.err = presentEvidence(t, conn, evidenceFrame2{Quote: ev.Quote, Collateral: ev.Collateral})
 	server = <-out
 	if server.conn != nil {
 		server.conn.Close()
@@ -261,8 +283,10 @@ func attestChangedBinding(t *testing.T, b *fixture, change func(*binding)) (clie
 // This is the control case for the attacks above: the unchanged binding is accepted.
 func TestUnchangedBindingPasses(t *testing.T) {
 	t.Parallel()
-	if c, s := attestChangedBinding(t, newFixture(t), func(*binding) {}); c.err != nil || s.err != nil {
-		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
+	for _, b := range []*fixture{newFixture(t), newPipelinedFixture(t)} {
+		if c, s := attestChangedBinding(t, b, func(*binding) {}); c.err != nil || s.err != nil {
+			t.Fatalf("pipelined: %t: client error %v, server error %v", b.pipelined, c.err, s.err)
+		}
 	}
 }
 
@@ -462,15 +486,24 @@ type attack struct {
 // TestAttacks performs each attack on attested TLS and sees it refused. go test -v -run TestAttacks prints the table.
 func TestAttacks(t *testing.T) {
 	t.Parallel()
-	b := newFixture(t)
+	b, pipelined := newFixture(t), newPipelinedFixture(t)
 	for _, mode := range []struct {
 		name    string
+		fixture *fixture
 		attacks []attack
-	}{{"channel-bound", channelAttacks}, {"channel-bound by a boot", bootAttacks}, {"key-bound", keyAttacks}, {"between the modes", modeAttacks}} {
+	}{
+		{"channel-bound", b, channelAttacks},
+		{"channel-bound by a boot", b, bootAttacks},
+		{"pipelined", pipelined, channelAttacks},
+		{"pipelined by a boot", pipelined, bootAttacks},
+		{"key-bound", b, keyAttacks},
+		{"between the modes", b, modeAttacks},
+		{"between the modes and pipelined", pipelined, modeAttacks},
+	} {
 		var table strings.Builder
 		for _, a := range mode.attacks {
 			t.Run(mode.name+"/"+a.name, func(t *testing.T) {
-				refusals := a.run(t, b)
+				refusals := a.run(t, mode.fixture)
 				if len(refusals) == 0 {
 					t.Fatal("the attack proves nothing")
 				}

@@ -49,6 +49,7 @@ type Boot struct {
 	Clock func() time.Time
 
 	renewals singleflight.Group
+	deflater deflater
 	mu       sync.Mutex
 	key      ed25519.PrivateKey // set once under mu, before cached is set, and read-only afterwards
 	cached   *bootEvidence      // guarded by mu

@@ -279,26 +279,25 @@ func withBoot(b *fixture, c *Config, machine string) *Config {
 	return c
 }
 
-// startManualHandshake completes TLS with claviger/2, and returns a handshake whose frames the test sends itself.
+// startManualHandshake completes TLS with claviger/2 or later, and returns a handshake whose frames the test sends itself.
 func startManualHandshake(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) *handshake {
 	t.Helper()
 	if err := conn.Handshake(); err != nil {
 		t.Fatal(err)
 	}
 	cs := conn.ConnectionState()
-	if cs.NegotiatedProtocol != alpn2 {
+	version := channelVersions[cs.NegotiatedProtocol]
+	if version < 2 {
 		t.Fatalf("negotiated %q", cs.NegotiatedProtocol)
 	}
-	return &handshake{cfg: cfg, role: role, tls: conn, ownKey: own, isV2: true, peerKey: must(peerKeyHash(cs.PeerCertificates)), exporter: must(exporterOf(cs)), peerClock: instant}
+	return &handshake{cfg: cfg, role: role, tls: conn, ownKey: own, version: version, peerKey: must(peerKeyHash(cs.PeerCertificates)), exporter: must(exporterOf(cs)), peerClock: instant}
 }
-
-func offerVersion2(c *tls.Config) { c.NextProtos = []string{alpn2} }
 
 // sendForgedEvidence runs a client handshake that sends the evidence returned by forge.
 func sendForgedEvidence(t *testing.T, b *fixture, forge func(*handshake, serverHello2) evidenceFrame2) (client, server outcome) {
 	t.Helper()
 	addr, out := serveHandshake(t, withBoot(b, serverConfig(b, "node"), "node"))
-	conn, own := rawTLS(t, addr, offerVersion2)
+	conn, own := rawTLS(t, addr, b.offer(alpn2))
 	h := startManualHandshake(t, conn, own, withBoot(b, clientConfig(b, "app"), "app"), RoleClient)
 	if err := h.sendClientHello(clientHello2{Protocol: "app/1", WantEvidence: true, Clock: instant.Unix()}); err != nil {
 		t.Fatal(err)
@@ -308,10 +307,7 @@ func sendForgedEvidence(t *testing.T, b *fixture, forge func(*handshake, serverH
 		t.Fatal(err)
 	}
 	h.setPeerHello(RoleServer, "app/1", hello.Epoch)
-	if err := h.sendEvidence(forge(h, hello)); err != nil {
-		t.Fatal(err)
-	}
-	client.err = readFrame(conn, kindAccept, &acceptFrame{})
+	client.err = presentEvidence(t, conn, forge(h, hello))
 	server = <-out
 	if server.conn != nil {
 		server.conn.Close()
@@ -368,7 +364,7 @@ func startManualServer(t *testing.T, b *fixture, speak func(*handshake)) string 
 		}
 		defer raw.Close()
 		config := own.tlsConfig(&Config{})
-		offerVersion2(config)
+		b.offer(alpn2)(config)
 		speak(startManualHandshake(t, tls.Server(raw, config), own.hash, withBoot(b, serverConfig(b, "host"), "host"), RoleServer))
 	}()
 	return l.Addr().String()
@@ -399,7 +395,7 @@ func attackPosing(t *testing.T, b *fixture) []refusal {
 	told := make(chan error, 1)
 	addr := startManualServer(t, b, func(h *handshake) {
 		h.readClientHello()
-		conn, key := rawTLS(t, genuine, offerVersion2)
+		conn, key := rawTLS(t, genuine, b.offer(alpn2))
 		there := startManualHandshake(t, conn, key, clientConfig(b, "host"), RoleClient)
 		there.sendClientHello(clientHello2{Protocol: "app/1", WantEvidence: true, Clock: instant.Unix()})
 		stolen, _ := there.readServerHello()
@@ -414,7 +410,7 @@ func attackPosing(t *testing.T, b *fixture) []refusal {
 func attackMiddle2(t *testing.T, b *fixture) []refusal {
 	serverAddr, server := serveHandshake(t, withBoot(b, serverConfig(b, "node"), "node"))
 	l := listenLoopback(t)
-	go runTLSProxy(t, l, serverAddr, offerVersion2)
+	go runTLSProxy(t, l, serverAddr, b.offer(alpn2))
 	conn, err := Client(t.Context(), dialTCP(t, l.Addr().String()), withBoot(b, clientConfig(b, "app"), "app"))
 	return expectBothSides("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
 }
@@ -443,10 +439,11 @@ func presentAgedQuote(t *testing.T, b *fixture, age time.Duration) (client, serv
 // This is the control case for attackDated: the same evidence is accepted up to the age limits.
 func TestBootAgeBounds(t *testing.T) {
 	t.Parallel()
-	b := newFixture(t)
-	for _, age := range []time.Duration{0, MaxBootAge, -BootSkew} {
-		if c, s := presentAgedQuote(t, b, age); c.err != nil || s.err != nil {
-			t.Errorf("%v old: client %v, server %v", age, c.err, s.err)
+	for _, b := range []*fixture{newFixture(t), newPipelinedFixture(t)} {
+		for _, age := range []time.Duration{0, MaxBootAge, -BootSkew} {
+			if c, s := presentAgedQuote(t, b, age); c.err != nil || s.err != nil {
+				t.Errorf("%v old, pipelined: %t: client %v, server %v", age, b.pipelined, c.err, s.err)
+			}
 		}
 	}
 }

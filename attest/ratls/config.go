@@ -101,6 +101,17 @@ type Config struct {
 	// recording of such a channel.
 	AllowClassicalUnsafe bool
 
+	// Pipeline lets a client's handshake return as soon as it has verified the server and sent its own evidence, if the server
+	// speaks claviger/3. That saves a round trip. The server reads the first request only after it has accepted the client.
+	// Otherwise Read and Write return its *RefusedError, and nothing that was written has had an effect.
+	//
+	// Read waits for the verdict, and so does Write beyond the first 16 KiB. HandshakeTimeout bounds that wait. A read deadline
+	// that expires before the verdict ends the channel.
+	Pipeline bool
+	// OnVerdict, if set, is called once after a client has sent its evidence: with nil if the server has accepted it, and otherwise
+	// with the error. A result other than nil replaces that error. With Pipeline, it can run after the handshake has returned.
+	OnVerdict func(err error) error
+
 	// HandshakeTimeout bounds TLS, evidence and verification together. Zero means DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
 	// TLSTimeout limits the TLS part of a server's handshake, so that a silent client is disconnected early. Zero means
@@ -123,6 +134,18 @@ func (c *Config) channelAttester() func(ctx context.Context, reportData [64]byte
 		return c.Boot.attestChannel
 	}
 	return c.Attest
+}
+
+// noteVerdict calls OnVerdict, which cannot turn a failure into a success, or the reverse.
+func (c *Config) noteVerdict(err error) error {
+	if c.OnVerdict == nil {
+		return err
+	}
+	replaced := c.OnVerdict(err)
+	if err == nil || replaced == nil {
+		return err
+	}
+	return replaced
 }
 
 func (c *Config) now() time.Time {

@@ -30,7 +30,12 @@ type Conn struct {
 func (c *Conn) Peer() Peer { return c.peer }
 
 // NetConn returns the underlying TLS connection.
-func (c *Conn) NetConn() net.Conn { return c.Conn }
+func (c *Conn) NetConn() net.Conn {
+	if p, ok := c.Conn.(*pipeline); ok {
+		return p.Conn
+	}
+	return c.Conn
+}
 
 type peerContextKey struct{}
 

@@ -1,8 +1,8 @@
-// Package ratls combines remote attestation with TLS 1.3. Before any application data is sent, the ends of a channel
-// prove which enclave holds the keys of that connection.
+// Package ratls combines remote attestation with TLS 1.3. The ends of a channel prove which enclave holds the keys of
+// that connection. Neither side sends or reads application data before it has verified the other.
 //
 // The TLS layer authenticates only keys. Each side presents one leaf certificate (P-256 or Ed25519), of which only the
-// public key is used. ALPN is "claviger/2" or "claviger/1", the version is exactly 1.3, and session tickets are
+// public key is used. ALPN is "claviger/3", "claviger/2" or "claviger/1", the version is exactly 1.3, and session tickets are
 // disabled, so every connection is attested. After the TLS handshake the two sides exchange four frames:
 //
 //  1. client → server: the protocol that will run over the channel, and whether the client wants evidence
@@ -29,7 +29,8 @@
 // code that uses them must verify them.
 //
 // Over "claviger/2" a side may instead present the reusable quote of its [Boot], whose key signs the bytes above for
-// each channel.
+// each channel. Over "claviger/3" a server also compresses that evidence, and a client may send its first request
+// right after frame 3; see [Config].Pipeline.
 //
 // This package does not decide which enclaves are acceptable. [Config].Verify does. If Verify is nil, the peer is
 // identified only by its key.

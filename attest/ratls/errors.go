@@ -14,7 +14,7 @@ var (
 	ErrConfig = errors.New("ratls: unusable configuration")
 	// ErrTLS says that the TLS handshake failed: another version, no common ALPN, or a broken connection.
 	ErrTLS = errors.New("ratls: TLS handshake failed")
-	// ErrALPN says that the peer of a channel negotiated neither "claviger/1" nor "claviger/2", or that the peer of a
+	// ErrALPN says that the peer of a channel negotiated none of "claviger/1" to "claviger/3", or that the peer of a
 	// key-bound connection negotiated one of them.
 	ErrALPN = errors.New("ratls: peer does not speak claviger/1")
 	// ErrLeaf says that the peer's certificate is not a single leaf with a canonical P-256 or Ed25519 key, or that a

@@ -2,6 +2,7 @@ package ratls
 
 import (
 	"context"
+	"crypto/tls"
 	"sync"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ type fixture struct {
 	pki        *simpki.PKI
 	verifier   *attest.Verifier
 	collateral []byte
+	pipelined  bool // every peer speaks claviger/3, and clients send a request with their evidence
 
 	mu        sync.Mutex
 	platforms map[string]*simpki.Platform
@@ -52,6 +54,21 @@ func newFixture(t *testing.T) *fixture {
 		t.Fatal(err)
 	}
 	return b
+}
+
+// newPipelinedFixture is like newFixture, for the exchange of claviger/3.
+func newPipelinedFixture(t *testing.T) *fixture {
+	t.Helper()
+	b := newFixture(t)
+	return &fixture{pki: b.pki, verifier: b.verifier, collateral: b.collateral, pipelined: true, platforms: map[string]*simpki.Platform{}}
+}
+
+// offer makes a hand-made peer offer the given ALPN protocol, or claviger/3 if the fixture is pipelined.
+func (b *fixture) offer(protocol string) func(*tls.Config) {
+	if b.pipelined {
+		protocol = alpn3
+	}
+	return func(c *tls.Config) { c.NextProtos = []string{protocol} }
 }
 
 func (b *fixture) platformNamed(name string) (*simpki.Platform, error) {

@@ -81,6 +81,17 @@ type serverHello2 struct {
 	Evidence  evidenceFrame2
 }
 
+// serverHello3 is the server's hello in claviger/3, whose other frames are those of claviger/2.
+type serverHello3 struct {
+	_         struct{} `cbor:",toarray"`
+	ClusterID [32]byte
+	Epoch     uint64
+	Want      evidenceRequest
+	Clock     int64
+	Evidence  evidenceFrame2
+	Deflated  []byte // a compressed evidenceFrame, or empty; it replaces the first three fields of Evidence
+}
+
 type clientHello struct {
 	_            struct{} `cbor:",toarray"`
 	Protocol     string

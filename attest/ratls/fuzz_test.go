@@ -52,6 +52,17 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
+// FuzzInflate feeds hostile bytes to the decompression of evidence. What is accepted is within its bound.
+func FuzzInflate(f *testing.F) {
+	f.Add(new(deflater).deflate(evidenceFrame{Quote: []byte{1}, Collateral: make([]byte, 1000)}))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		frame, err := inflateEvidence(raw)
+		if size := len(encodeCBOR(frame)); err == nil && size > maxInflated {
+			t.Fatalf("%d bytes have inflated to %d", len(raw), size)
+		}
+	})
+}
+
 // FuzzKeyBoundCertificate mutates a genuine certificate. Any certificate that is accepted must have the same key and the
 // same signed report.
 func FuzzKeyBoundCertificate(f *testing.F) {

@@ -61,11 +61,12 @@ type handshake struct {
 	ownKey    [32]byte
 	peerKey   [32]byte
 	exporter  [exporterSize]byte
-	isV2      bool      // this channel is claviger/2
-	peerClock time.Time // only over claviger/2
+	version   int       // of the ALPN protocol; see channelVersions
+	peerClock time.Time // not over claviger/1
 	hello     Hello     // describes the peer; set by setPeerHello
 
 	sentLastFrame bool // once set, no refusal is sent, because the peer might read it as application data
+	mayGetEarly   bool // a server's client may have written more than its evidence
 }
 
 // runHandshake runs a handshake within the configured timeout. On success conn has no deadline. Only a listener passes large,
@@ -92,11 +93,18 @@ func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l 
 		h.refuseAndClose(ctx, conn, err)
 		return nil, err
 	}
-	if h.isV2 {
+	if h.version >= 2 {
 		peer.Clock = h.peerClock
+	}
+	if h.pipelines() {
+		deadline, _ := ctx.Deadline()
+		return &Conn{Conn: h.startPipeline(deadline), peer: peer}, nil
 	}
 	return &Conn{Conn: h.tls, peer: peer}, nil
 }
+
+// pipelines reports whether this side is a client that does not wait for the server's verdict.
+func (h *handshake) pipelines() bool { return h.role == RoleClient && h.cfg.Pipeline && h.version >= 3 }
 
 // wrapTimeout wraps err in ErrTimeout if ctx has ended or a deadline has expired.
 func wrapTimeout(ctx context.Context, err error) error {
@@ -129,8 +137,12 @@ func (h *handshake) refuseAndClose(ctx context.Context, conn net.Conn, err error
 		err = ctx.Err()
 	}
 	r := refusalFor(err)
-	if writeFrame(h.tls, kindRefuse, refusalFrame{Code: string(r.Code), Message: r.Message}) == nil {
-		h.tls.CloseWrite() // best effort: the refusal is valid without close_notify
+	if writeFrame(h.tls, kindRefuse, refusalFrame{Code: string(r.Code), Message: r.Message}) != nil {
+		return
+	}
+	h.tls.CloseWrite() // best effort: the refusal is valid without close_notify
+	if h.mayGetEarly {
+		discardEarlyData(ctx, conn)
 	}
 }
 
@@ -194,7 +206,7 @@ func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) er
 	if err != nil {
 		return err
 	}
-	h.isV2 = cs.NegotiatedProtocol == alpn2
+	h.version = channelVersions[cs.NegotiatedProtocol]
 	h.exporter, err = exporterOf(cs)
 	return err
 }
@@ -241,7 +253,10 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 		return Peer{}, err
 	}
 	h.sentLastFrame = true
-	if err := readFrame(h.tls, kindAccept, &acceptFrame{}); err != nil {
+	if h.pipelines() {
+		return peer, nil
+	}
+	if err := h.cfg.noteVerdict(readFrame(h.tls, kindAccept, &acceptFrame{})); err != nil {
 		return Peer{}, err
 	}
 	return peer, nil
@@ -256,7 +271,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if !slices.Contains(h.cfg.Protocols, client.Protocol) {
 		return Peer{}, fmt.Errorf("%w: asked for %q, offered: %q", ErrProtocol, sanitizeText(client.Protocol, MaxProtocol), h.cfg.Protocols)
 	}
-	if h.isV2 && slices.Contains(h.cfg.Fresh, client.Protocol) {
+	if h.version >= 2 && slices.Contains(h.cfg.Fresh, client.Protocol) {
 		return Peer{}, fmt.Errorf("%w: %q requires a per-connection quote, over %s", ErrProtocol, client.Protocol, alpn)
 	}
 
@@ -278,6 +293,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 		return Peer{}, err
 	}
 
+	h.mayGetEarly = h.version >= 3
 	stopReadingAhead := h.raw.readAhead()
 	theirs, err := h.readEvidence()
 	stopReadingAhead()
@@ -333,7 +349,7 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 	}
 	digest := h.reportData(h.role)
 	// Prefer the reusable quote of Boot. If Boot declines, fall back to a quote for this channel alone.
-	if h.isV2 && h.cfg.Boot != nil {
+	if h.version >= 2 && h.cfg.Boot != nil {
 		f, ok, err := h.cfg.Boot.signForChannel(ctx, digest, h.peerClock)
 		if err != nil {
 			return evidenceFrame2{}, fmt.Errorf("%w: %w", ErrAttest, err)

@@ -5,7 +5,6 @@ import (
 	"crypto/ecdsa"
 	"fmt"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -96,9 +95,9 @@ func (c *KeyBoundConfig) checkForRole(role Role) error {
 	if c == nil {
 		return fmt.Errorf("%w: nil KeyBoundConfig", ErrConfig)
 	}
-	for _, channel := range []string{alpn, alpn2} {
-		if slices.Contains(c.NextProtos, channel) {
-			return fmt.Errorf("%w: ALPN %q is reserved for the channel-bound protocol", ErrConfig, channel)
+	for _, protocol := range c.NextProtos {
+		if channelVersions[protocol] != 0 {
+			return fmt.Errorf("%w: ALPN %q is reserved for the channel-bound protocol", ErrConfig, protocol)
 		}
 	}
 	if f := c.keyFormat(); f != FormatEGo && f != FormatOpenEnclave {

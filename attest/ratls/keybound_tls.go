@@ -109,7 +109,7 @@ func (k *keyBound) verifyConnection(ctx context.Context, cs tls.ConnectionState)
 	if cs.Version != tls.VersionTLS13 || cs.DidResume {
 		return KeyBoundPeer{}, fmt.Errorf("%w: version %#x, resumed %t", ErrTLS, cs.Version, cs.DidResume)
 	}
-	if p := cs.NegotiatedProtocol; p == alpn || p == alpn2 {
+	if p := cs.NegotiatedProtocol; channelVersions[p] != 0 {
 		return KeyBoundPeer{}, fmt.Errorf("%w: negotiated %q on a key-bound connection", ErrALPN, p)
 	}
 	if len(cs.PeerCertificates) == 0 && k.role == RoleServer && k.clientAuth() != tls.RequireAnyClientCert {

@@ -17,11 +17,16 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// The ALPN protocols of a channel. A peer must offer one of them. Only claviger/2 supports reusable quotes (see Boot).
+// The ALPN protocols of a channel. A peer must offer one of them. claviger/2 adds reusable quotes (see Boot), and claviger/3
+// adds compressed evidence and pipelining (see Config.Pipeline).
 const (
 	alpn  = "claviger/1"
 	alpn2 = "claviger/2"
+	alpn3 = "claviger/3"
 )
+
+// channelVersions gives the number of each of those protocols, and 0 for any other.
+var channelVersions = map[string]int{alpn: 1, alpn2: 2, alpn3: 3}
 
 // NewKey generates a P-256 key for a leaf certificate.
 func NewKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
@@ -201,7 +206,7 @@ func (l *leaf) verifyConnection(cs tls.ConnectionState, expected *[32]byte) erro
 	if cs.Version != tls.VersionTLS13 || cs.DidResume {
 		return fmt.Errorf("%w: version %#x, resumed %t", ErrTLS, cs.Version, cs.DidResume)
 	}
-	if cs.NegotiatedProtocol != alpn && cs.NegotiatedProtocol != alpn2 {
+	if channelVersions[cs.NegotiatedProtocol] == 0 {
 		return fmt.Errorf("%w: negotiated %q", ErrALPN, cs.NegotiatedProtocol)
 	}
 	peer, err := peerKeyHash(cs.PeerCertificates)

@@ -17,7 +17,7 @@ var cluster = [32]byte{0xc1, 0xa7}
 func clientConfig(b *fixture, machine string) *Config {
 	return &Config{
 		Protocols: []string{"app/1"}, ClusterID: cluster, Epoch: 3,
-		Attest: b.newAttester(machine), Verify: b.verifyEvidence, HandshakeTimeout: 10 * time.Second,
+		Attest: b.newAttester(machine), Verify: b.verifyEvidence, HandshakeTimeout: 10 * time.Second, Pipeline: b.pipelined,
 	}
 }
 
@@ -70,11 +70,34 @@ func dialTCP(t *testing.T, addr string) net.Conn {
 	return raw
 }
 
+// earlyRequest is what a pipelining client sends with its evidence.
+const earlyRequest = "a request for a key"
+
+// dialUntilVerdict runs a client's handshake. A pipelining client then sends earlyRequest, and waits for the server's verdict.
+func dialUntilVerdict(t *testing.T, addr string, cfg *Config) (*Conn, error) {
+	t.Helper()
+	conn, err := Client(t.Context(), dialTCP(t, addr), cfg)
+	if err != nil {
+		return nil, err
+	}
+	p, isPipelined := conn.Conn.(*pipeline)
+	if !isPipelined {
+		return conn, nil
+	}
+	if _, err := io.WriteString(conn, earlyRequest); err != nil {
+		return nil, err
+	}
+	if err := p.awaitVerdict(); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
 // connectPair runs a client against a server and returns both outcomes.
 func connectPair(t *testing.T, client, server *Config) (c, s outcome) {
 	t.Helper()
 	addr, out := serveHandshake(t, server)
-	conn, err := Client(t.Context(), dialTCP(t, addr), client)
+	conn, err := dialUntilVerdict(t, addr, client)
 	c, s = outcome{conn, err}, <-out
 	for _, o := range []outcome{c, s} {
 		if (o.conn == nil) == (o.err == nil) {

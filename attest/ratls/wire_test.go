@@ -185,13 +185,15 @@ func TestHostileFrames(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr, out := serveHandshake(t, serverConfig(newFixture(t), "node"))
-			conn, _ := rawTLS(t, addr, nil)
-			if _, err := conn.Write(tt.raw); err != nil {
-				t.Fatal(err)
+			for _, b := range []*fixture{newFixture(t), newPipelinedFixture(t)} {
+				addr, out := serveHandshake(t, serverConfig(b, "node"))
+				conn, _ := rawTLS(t, addr, b.offer(alpn))
+				if _, err := conn.Write(tt.raw); err != nil {
+					t.Fatal(err)
+				}
+				err := readFrame(conn, kindServerHello, &serverHello{})
+				wantRefusal(t, <-out, outcome{err: err}, tt.cause, tt.code)
 			}
-			err := readFrame(conn, kindServerHello, &serverHello{})
-			wantRefusal(t, <-out, outcome{err: err}, tt.cause, tt.code)
 		})
 	}
 }
@@ -201,31 +203,28 @@ func decodeHex(s string) []byte { return must(hex.DecodeString(strings.ReplaceAl
 // The second frame of a client is hostile input as much as the first.
 func TestHostileClientEvidence(t *testing.T) {
 	t.Parallel()
-	huge := encodeCBOR(evidenceFrame{Quote: make([]byte, MaxEvidence+1)})
-	noQuote := encodeCBOR(evidenceFrame{Attachment: []byte{1}})
 	tests := map[string]struct {
-		body  []byte
+		frame evidenceFrame2
 		cause error
 		code  Code
 	}{
-		"over the bound":           {huge, ErrFrameSize, CodeFrameSize},
-		"attachment, no quote":     {noQuote, ErrFrame, CodeFrame},
-		"quote of four bytes":      {encodeCBOR(evidenceFrame{Quote: []byte{1, 2, 3, 4}}), ErrEvidence, CodeEvidence},
-		"no evidence though asked": {encodeCBOR(evidenceFrame{}), ErrNoEvidence, CodeNoEvidence},
+		"over the bound":           {evidenceFrame2{Quote: make([]byte, MaxEvidence+1)}, ErrFrameSize, CodeFrameSize},
+		"attachment, no quote":     {evidenceFrame2{Attachment: []byte{1}}, ErrFrame, CodeFrame},
+		"quote of four bytes":      {evidenceFrame2{Quote: []byte{1, 2, 3, 4}}, ErrEvidence, CodeEvidence},
+		"no evidence though asked": {evidenceFrame2{}, ErrNoEvidence, CodeNoEvidence},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr, out := serveHandshake(t, serverConfig(newFixture(t), "node"))
-			conn, _ := rawTLS(t, addr, nil)
-			if _, err := serverEvidence(conn); err != nil {
-				t.Fatal(err)
+			for _, b := range []*fixture{newFixture(t), newPipelinedFixture(t)} {
+				addr, out := serveHandshake(t, serverConfig(b, "node"))
+				conn, _ := rawTLS(t, addr, b.offer(alpn))
+				if _, err := serverEvidence(conn); err != nil {
+					t.Fatal(err)
+				}
+				err := presentEvidence(t, conn, tt.frame)
+				wantRefusal(t, <-out, outcome{err: err}, tt.cause, tt.code)
 			}
-			if _, err := conn.Write(encodeRawFrame(kindClientEvidence, uint32(len(tt.body)), tt.body)); err != nil {
-				t.Fatal(err)
-			}
-			err := readFrame(conn, kindAccept, &acceptFrame{})
-			wantRefusal(t, <-out, outcome{err: err}, tt.cause, tt.code)
 		})
 	}
 }
@@ -233,18 +232,17 @@ func TestHostileClientEvidence(t *testing.T) {
 // Evidence that was not requested is refused. Nothing would verify it, so it must not end up in a Peer.
 func TestUnaskedEvidence(t *testing.T) {
 	t.Parallel()
-	server := serverConfig(newFixture(t), "node")
-	server.Verify = nil
-	addr, out := serveHandshake(t, server)
-	conn, _ := rawTLS(t, addr, nil)
-	if _, err := serverEvidence(conn); err != nil {
-		t.Fatal(err)
+	for _, b := range []*fixture{newFixture(t), newPipelinedFixture(t)} {
+		server := serverConfig(b, "node")
+		server.Verify = nil
+		addr, out := serveHandshake(t, server)
+		conn, _ := rawTLS(t, addr, b.offer(alpn))
+		if _, err := serverEvidence(conn); err != nil {
+			t.Fatal(err)
+		}
+		err := presentEvidence(t, conn, evidenceFrame2{Quote: []byte{1}})
+		wantRefusal(t, <-out, outcome{err: err}, ErrFrame, CodeFrame)
 	}
-	if err := writeFrame(conn, kindClientEvidence, evidenceFrame{Quote: []byte{1}}); err != nil {
-		t.Fatal(err)
-	}
-	err := readFrame(conn, kindAccept, &acceptFrame{})
-	wantRefusal(t, <-out, outcome{err: err}, ErrFrame, CodeFrame)
 }
 
 // A peer's refusal reaches logs and terminals, so its message is shortened and made printable, and an invalid code is replaced.

@@ -46,6 +46,7 @@ type clientConn struct {
 	err          error       // why nothing can be sent any more
 	lastReceived time.Time   // when the last frame arrived
 	lastUsed     time.Time   // when the last response arrived
+	hasReceived  bool        // any frame has arrived
 	pinged       bool        // a ping is outstanding
 	keepalive    *time.Timer // runs checkLiveness
 }
@@ -130,6 +131,17 @@ func (c *clientConn) isClosing() (bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.closing, c.err
+}
+
+// openingError returns why the connection has failed before the server's first frame, or nil. The cause can be a refused handshake,
+// which another connection would only repeat.
+func (c *clientConn) openingError() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hasReceived {
+		return nil
+	}
+	return c.err
 }
 
 // roundTrip sends a request for which the caller has reserved a slot, and waits for the response. It fills in the frame's
@@ -222,6 +234,7 @@ func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.lastReceived = monotonic.Now()
+	c.hasReceived = true
 	c.pinged = false
 	switch k {
 	case kindResponse:

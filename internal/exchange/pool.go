@@ -88,6 +88,9 @@ func (p *Pool) Do(r *http.Request, body []byte) (*http.Response, error) {
 		}
 		raw, err := c.roundTrip(r.Context(), *frame)
 		if err == errServerDraining {
+			if err := c.openingError(); err != nil {
+				return nil, err
+			}
 			continue
 		}
 		if err != nil {
@@ -123,19 +126,27 @@ func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error
 		}
 		c, d := p.reserveOrDial(ctx, addr)
 		if c != nil {
-			if t := httptrace.ContextClientTrace(ctx); t != nil && t.GotConn != nil {
-				t.GotConn(httptrace.GotConnInfo{Conn: c.conn, Reused: !waitedForDial})
-			}
+			traceGotConn(ctx, c, !waitedForDial)
 			return c, nil
 		}
 		if err := p.awaitDial(ctx, addr, d); err != nil {
 			return nil, err
 		}
-		// Fail if the new connection has already been lost or drained. If it is usable, the next iteration reserves a slot.
+		waitedForDial = true
+		if ctx.Err() == nil && d.conn.reserveSlot() {
+			traceGotConn(ctx, d.conn, !waitedForDial)
+			return d.conn, nil
+		}
+		// Fail if the new connection has already been lost or drained. If it is full, the next iteration finds another.
 		if closing, err := d.conn.isClosing(); closing && err != nil {
 			return nil, fmt.Errorf("%s: %w", addr, err)
 		}
-		waitedForDial = true
+	}
+}
+
+func traceGotConn(ctx context.Context, c *clientConn, reused bool) {
+	if t := httptrace.ContextClientTrace(ctx); t != nil && t.GotConn != nil {
+		t.GotConn(httptrace.GotConnInfo{Conn: c.conn, Reused: reused})
 	}
 }
 

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Limits of holds. A hold is the cluster's record of a key version that is still needed, which keeps the approvers from retiring
-// that version.
+// Limits of holds. A hold is the cluster's record of a key version that is still needed, which tells the approvers what
+// disabling that version would stop.
 const (
 	MaxHolderName = MaxName + 64 // bytes; a key's name, plus a suffix that distinguishes the key's holders
 	MaxWrapped    = 4 << 10      // bytes of Hold.Wrapped
@@ -21,7 +21,7 @@ const (
 	HolderDisk    = "disk"    // an encrypted disk
 	HolderProgram = "program" // an application; its hold is the current version of one key name
 	HolderNamed   = "named"   // the oldest version of a key that a program has asked for by its number
-	HolderBackup  = "backup"  // named HOLDER@TIME; it does not prevent a retirement
+	HolderBackup  = "backup"  // named HOLDER@TIME
 	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
 
 	HolderAsked    = "asked"    // named KEY@ASKER: a build that was refused a key version on some machine; only the cluster lists this kind
@@ -275,7 +275,7 @@ type VersionsReply struct {
 
 // Retirement describes the effect of retiring a counter. It is public, so it names only backups. Usage names all holders.
 type Retirement struct {
-	Holders     uint64   `json:"holders"`      // number of holders that prevent the retirement
+	Holders     uint64   `json:"holders"`      // number of holders, other than backups, that need the keys
 	Backups     []string `json:"backups"`      // backups that would become unreadable
 	MoreBackups uint64   `json:"more_backups"` // number of such backups that are not listed
 }

@@ -90,19 +90,11 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 		return nil, err
 	}
 	exchange.NoteConnected(ctx)
-	conn, err := c.runHandshake(ctx, raw, protocol)
-	if refused, ok := errors.AsType[*refusedError](err); ok {
-		refused.endpoint = addr
-		refused.evidence = own
-	}
+	conn, err := c.runHandshake(ctx, raw, protocol, addr, own)
 	if errors.Is(err, ratls.ErrTLS) && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) {
 		return nil, fmt.Errorf("%w (a node closes connections while it is not a member of a cluster, or at its connection limit)", err)
 	}
-	if err != nil {
-		return nil, err
-	}
-	c.backoff.reset()
-	return conn, nil
+	return conn, err
 }
 
 // The states of a client's first quote.
@@ -142,7 +134,9 @@ func (c *Client) ownEvidence(ctx context.Context) (ratls.Evidence, error) {
 	return c.boot.Evidence(ctx)
 }
 
-func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol string) (*ratls.Conn, error) {
+// runHandshake verifies the node at addr. On a framed channel it does not wait until the node has verified the client too. A refusal
+// of the client's own evidence then fails the first requests, which the node has not read.
+func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol, addr string, own ratls.Evidence) (*ratls.Conn, error) {
 	var proved *provenNode // set by Verify below; stays nil unless the node was verified
 	conn, err := ratls.Client(ctx, raw, &ratls.Config{
 		Protocols: []string{protocol},
@@ -161,11 +155,10 @@ func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol string
 			return v, nil
 		},
 		HandshakeTimeout: c.cfg.AttemptTimeout,
+		Pipeline:         protocol == ProtocolFrames,
+		OnVerdict:        func(err error) error { return c.noteVerdict(err, proved.server, addr, own) },
 	})
 	if err != nil {
-		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && proved != nil {
-			return nil, newRefusedError(err, r, proved.server)
-		}
 		return nil, err
 	}
 	if nodeTime := conn.Peer().Clock; !nodeTime.IsZero() {
@@ -173,6 +166,22 @@ func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol string
 	}
 	c.noteProvenNode(proved)
 	return conn, nil
+}
+
+// noteVerdict takes a verified node's answer to the client's evidence, and returns the error for the caller.
+func (c *Client) noteVerdict(err error, server api.ID, addr string, own ratls.Evidence) error {
+	if err == nil {
+		c.backoff.reset()
+		return nil
+	}
+	r, ok := errors.AsType[*ratls.RefusedError](err)
+	if !ok {
+		return err
+	}
+	refused := newRefusedError(err, r, server)
+	refused.endpoint = addr
+	refused.evidence = own
+	return refused
 }
 
 // verifyNode checks the node's membership, its root of trust, its quote and the node policy, which are steps 2 to 5 of the

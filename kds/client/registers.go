@@ -158,6 +158,9 @@ func (b *stepBatcher) sendAlone(ctx context.Context, steps ...api.RegisterStep) 
 
 // mayHaveExecuted reports whether a request that failed may have been carried out.
 func mayHaveExecuted(err error) bool {
+	if _, refusedHandshake := errors.AsType[*refusedError](err); refusedHandshake { // the node has not read the request
+		return false
+	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Code == api.CodeNoQuorum || p.Code == api.CodeInternal || p.Code == api.CodeHalted || p.Code == api.CodeEnded
 	}

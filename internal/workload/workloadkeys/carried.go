@@ -57,7 +57,9 @@ func (n *Name) Close() {
 	}
 }
 
-func (n *Name) carries(selection string) bool { return n.carried != nil && n.wanted.Select == selection }
+func (n *Name) carries(selection string) bool {
+	return n.carried != nil && n.wanted.Select == selection
+}
 
 func (n *Name) takeCarried() *carriedKey {
 	c := n.carried
