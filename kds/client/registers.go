@@ -178,9 +178,13 @@ func (b *stepBatcher) verifyReply(steps []api.RegisterStep, reply *api.RegisterR
 		return nil, fmt.Errorf("it answers %d steps for %.80q in realm %q, epoch %d of cluster %s",
 			len(reply.Results), reply.Constraint, reply.Realm, reply.Epoch, reply.ClusterID)
 	}
-	receipts, err := reply.Verify(b.client.identityKey(), b.bindingID, steps)
-	if err != nil {
-		return nil, err
+	receipts, known := b.knownReceipts(steps, reply)
+	if !known {
+		var err error
+		receipts, err = reply.Verify(b.client.identityKey(), b.bindingID, steps)
+		if err != nil {
+			return nil, err
+		}
 	}
 	out := make([]registerAnswer, len(steps))
 	for i := range steps {
@@ -193,6 +197,26 @@ func (b *stepBatcher) verifyReply(steps []api.RegisterStep, reply *api.RegisterR
 		out[i] = registerAnswer{RegisterResult: *r, receipt: receipts[i]}
 	}
 	return out, nil
+}
+
+// knownReceipts returns the receipts for a reply that only repeats values for which this client has verified a receipt already. Most
+// reads are of that kind, and a signature costs more than anything else that the client does for them. The attested channel shows that
+// the reply is current, and the signature never did.
+func (b *stepBatcher) knownReceipts(steps []api.RegisterStep, reply *api.RegisterReply) (receipts []*api.RegisterReceipt, known bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for i := range steps {
+		result := &reply.Results[i]
+		receipt := b.memories[steps[i].Name].receipt
+		if steps[i].Kind != api.RegisterRead || result.Outcome != api.RegisterDone || receipt == nil {
+			return nil, false
+		}
+		if w := &receipt.Word; w.Epoch != result.Epoch || w.Version != result.Version || w.Digest != result.Digest {
+			return nil, false
+		}
+		receipts = append(receipts, receipt)
+	}
+	return receipts, true
 }
 
 // runStep sends one step, and stores the newest receipt.
