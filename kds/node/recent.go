@@ -135,6 +135,9 @@ func (s recordingService) Certificate(ctx context.Context, ev api.Evidence, req 
 func (s recordingService) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
 	reply, err := s.Service.Hold(ctx, ev, req)
 	s.recordIfEvidenceRefused(ctx, ev, "key holder", req.Constraint, req.Holder.Name, err)
+	if reply.Key != nil {
+		s.recordOutcome(ctx, ev, "key", req.Constraint, req.Holder.Name, nil)
+	}
 	return reply, err
 }
 

@@ -137,7 +137,8 @@ func TestRoundTripsOfAStart(t *testing.T) {
 func TestKeyWithAHoldIsThatOfNewData(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		c := s.newAppClient(s.startNodes("a")[0].APIAddr())
+		node := s.startNodes("a")[0]
+		c := s.newAppClient(node.APIAddr())
 		constraint := policy.Governed(s.createShopPolicy(c)).String()
 		keys, ctx := workloadkeys.New(c, constraint), t.Context()
 		lookUp := func(keys *workloadkeys.Keys) *workloadkeys.Name {
@@ -154,6 +155,12 @@ func TestKeyWithAHoldIsThatOfNewData(t *testing.T) {
 			t.Fatal(err)
 		}
 		key, reply, _ := lookUp(keys).TakeNewestKey()
+		node.recent.mu.Lock()
+		releases := len(node.recent.releases)
+		node.recent.mu.Unlock()
+		if releases != 1 {
+			t.Errorf("GET /recent lists %d key releases, want 1", releases)
+		}
 		want, wantReply, err := keyroot.ForNewData(ctx, c, api.KeyRequest{Constraint: constraint, Name: "seal", Purpose: "aes-256", Held: true})
 		if err != nil || !key.Equal(want) || reply.Version != wantReply.Version {
 			t.Errorf("got version %+v, want the key of %+v (%v)", reply.Version, wantReply.Version, err)
