@@ -5,12 +5,15 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+
+	"github.com/claviger/claviger/enclave/persist"
 )
 
 // dirEntry is an entry that ReadDir returns. Its attributes are read only when Info is called.
 type dirEntry struct {
-	s    *store
-	name string
+	s     *store
+	since persist.Instant // see FS.Since
+	name  string
 	entry
 }
 
@@ -27,7 +30,7 @@ func (d dirEntry) Type() fs.FileMode {
 
 func (d dirEntry) Info() (fs.FileInfo, error) {
 	var a attr
-	err := d.s.read(func(v *view) (err error) {
+	err := d.s.readConfirmed(d.since, func(v *view) (err error) {
 		if n := v.nodes[d.inode]; n == nil || n.unlinked {
 			// The file may have been removed since ReadDir listed it.
 			raw, err := v.get(v.key(keyInode, d.inode, ""))
@@ -50,10 +53,11 @@ func (d dirEntry) Info() (fs.FileInfo, error) {
 // readDirPageSize is the largest number of entries that ReadDir reads from one consistent state.
 const readDirPageSize = 1024
 
-// listEntries returns up to limit entries of a directory whose names sort after afterName.
-func (s *store) listEntries(dir uint64, afterName string, limit int) ([]fs.DirEntry, error) {
+// listEntries returns up to limit entries of the directory whose names sort after afterName.
+func (f *File) listEntries(afterName string, limit int) ([]fs.DirEntry, error) {
 	var list []fs.DirEntry
-	err := s.read(func(v *view) error {
+	dir := f.node.inode
+	err := f.s.readConfirmed(f.since, func(v *view) error {
 		from := v.key(keyEntry, dir, "")
 		prefixLen := len(from)
 		if afterName != "" {
@@ -66,7 +70,7 @@ func (s *store) listEntries(dir uint64, afterName string, limit int) ([]fs.DirEn
 			if err != nil {
 				return false
 			}
-			list = append(list, dirEntry{s, key[prefixLen:], e})
+			list = append(list, dirEntry{f.s, f.since, key[prefixLen:], e})
 			return len(list) < limit
 		})
 		return err
@@ -89,7 +93,7 @@ func (f *File) ReadDir(n int) (list []fs.DirEntry, err error) {
 			if n > 0 {
 				want = min(want, n-len(list))
 			}
-			page, err := f.s.listEntries(f.node.inode, f.lastEntry, want)
+			page, err := f.listEntries(f.lastEntry, want)
 			if err != nil {
 				return err
 			}
@@ -112,7 +116,7 @@ func (f *File) ReadDir(n int) (list []fs.DirEntry, err error) {
 // ReadDir returns all entries of a directory, sorted by name. To list a very large directory, open it and read it page
 // by page with File.ReadDir.
 func (f *FS) ReadDir(name string) ([]fs.DirEntry, error) {
-	d, err := f.OpenFile(name, os.O_RDONLY, 0)
+	d, err := f.forOneCall().OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}

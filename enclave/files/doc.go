@@ -38,7 +38,9 @@
 //
 // # The host
 //
-// The host sees the size and the timing of the Map's transactions. The files have the same rollback protection as the Map.
+// The host sees the size and the timing of the Map's transactions. The files have the same rollback protection as the Map: each
+// call that reads a file, a name or an attribute reads the Map's rollback register first, and fails while the cluster is unreachable.
+// So read in large pieces, or let the calls of one request share that read with [FS.Since].
 //
 // # What is different from a disk
 //

@@ -8,15 +8,18 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
 )
 
 // File is an open file or directory. Like *os.File, it is safe for concurrent use: calls of ReadAt and WriteAt are
 // independent of each other, while Read, Write and Seek share one position.
 type File struct {
-	s    *store
-	node *node
-	name string
-	flag int
+	s     *store
+	node  *node
+	name  string
+	flag  int
+	since persist.Instant // see FS.Since
 
 	useMu  sync.RWMutex // read-locked during each operation, so that Close waits for it
 	closed bool
@@ -72,7 +75,7 @@ func (f *File) Close() error {
 func (f *File) Stat() (fs.FileInfo, error) {
 	var i fileInfo
 	err := f.runOp("stat", func() error {
-		return f.s.read(func(*view) error {
+		return f.s.readConfirmed(f.since, func(*view) error {
 			i = fileInfo{baseName(f.name), f.node.attr}
 			return nil
 		})
@@ -106,6 +109,9 @@ func (f *File) readAt(p []byte, off int64) (n int, err error) {
 		return 0, syscall.EISDIR
 	case f.flag&os.O_WRONLY != 0:
 		return 0, syscall.EBADF
+	}
+	if err := f.s.confirm(f.since); err != nil {
+		return 0, err
 	}
 	for {
 		piece := p[n:min(len(p), n+pieceSize)]
@@ -378,7 +384,7 @@ func (f *File) Seek(offset int64, whence int) (at int64, err error) {
 		case io.SeekCurrent:
 			offset += f.pos
 		case io.SeekEnd:
-			err := f.s.read(func(*view) error {
+			err := f.s.readConfirmed(f.since, func(*view) error {
 				offset += f.node.attr.size
 				return nil
 			})

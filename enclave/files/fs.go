@@ -1,6 +1,7 @@
 package files
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,8 +33,9 @@ type Options struct {
 
 // FS is an open file system. It is safe for concurrent use.
 type FS struct {
-	s   *store
-	dir string // full path of this FS's "."; the root, unless the FS comes from Dir
+	s     *store
+	dir   string          // full path of this FS's "."; the root, unless the FS comes from Dir
+	since persist.Instant // see Since
 }
 
 var (
@@ -91,6 +93,7 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 		s.unmarkInUse()
 		return nil, err
 	}
+	s.ownTokens.Store(&[2]token{s.token, s.token})
 	inode, _, err := s.nextOrphan()
 	if err != nil {
 		s.unmarkInUse()
@@ -166,9 +169,15 @@ func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (*File, error) {
 			return err
 		})
 		if err != nil {
-			return err
+			return cmp.Or(f.s.confirm(f.since), err)
 		}
-		file = &File{s: f.s, node: applied.opened, name: name, flag: flag}
+		file = &File{s: f.s, node: applied.opened, name: name, flag: flag, since: f.since}
+		if existed := len(applied.changes) == 0; existed {
+			if err := f.s.confirm(f.since); err != nil {
+				_ = file.Close()
+				return err
+			}
+		}
 		if flag&os.O_TRUNC == 0 || a.size == 0 {
 			return nil
 		}
@@ -228,14 +237,14 @@ func (f *FS) Temp() (*File, error) {
 	if err != nil {
 		return nil, pathError("open", "", err)
 	}
-	return &File{s: f.s, node: applied.opened, flag: os.O_RDWR}, nil
+	return &File{s: f.s, node: applied.opened, flag: os.O_RDWR, since: f.since}, nil
 }
 
 // Stat describes a file or directory.
 func (f *FS) Stat(name string) (fs.FileInfo, error) {
 	var i fileInfo
 	err := f.withPath("stat", name, func(full string) error {
-		return f.s.read(func(v *view) error {
+		return f.s.readConfirmed(f.since, func(v *view) error {
 			e, err := v.resolvePath(full)
 			if err != nil {
 				return err
@@ -260,7 +269,7 @@ func (f *FS) Dir(dir string) (*FS, error) {
 	if err != nil {
 		return nil, pathError("sub", dir, err)
 	}
-	return &FS{s: f.s, dir: full}, nil
+	return &FS{s: f.s, dir: full, since: f.since}, nil
 }
 
 // Sub is like Dir, and implements fs.SubFS.
@@ -289,6 +298,6 @@ func (f *FS) Chtimes(name string, _, mtime time.Time) error {
 
 func (f *FS) setAttr(opName, name string, fn func(*attr)) error {
 	return f.withPath(opName, name, func(full string) error {
-		return f.s.update(func(o *op) error { return o.changeAttr(full, fn) })
+		return f.update(func(o *op) error { return o.changeAttr(full, fn) })
 	})
 }

@@ -82,6 +82,10 @@ func (s *store) joinTx(tx *persist.Tx) (persist.Partner, error) {
 		if m != tx.Map() {
 			return nil, fmt.Errorf("%w: the transaction belongs neither to the file system's map nor to the map in Ledger", ErrOptions)
 		}
+		// The transaction may only read files, and its commit says nothing about their Map.
+		if err := s.confirm(persist.Now()); err != nil {
+			return nil, err
+		}
 	}
 	for {
 		j, err := s.beginJoint(tx, sameMap)

@@ -11,7 +11,7 @@ import (
 // Mkdir creates a directory.
 func (f *FS) Mkdir(name string, perm fs.FileMode) error {
 	return f.withPath("mkdir", name, func(full string) error {
-		return f.s.update(func(o *op) error {
+		return f.update(func(o *op) error {
 			if full == "." {
 				return fs.ErrExist
 			}
@@ -35,7 +35,7 @@ func (f *FS) Mkdir(name string, perm fs.FileMode) error {
 // MkdirAll atomically creates a directory and all its missing parents. It is not an error if the directory exists.
 func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 	return f.withPath("mkdir", name, func(full string) error {
-		return f.s.update(func(o *op) error { return o.mkdirAll(full, perm) })
+		return f.update(func(o *op) error { return o.mkdirAll(full, perm) })
 	})
 }
 
@@ -83,7 +83,7 @@ func (f *FS) Truncate(name string, size int64) error {
 // Remove removes a file or an empty directory. Handles that are open on the file keep working.
 func (f *FS) Remove(name string) error {
 	return f.withPath("remove", name, func(full string) error {
-		return f.s.update(func(o *op) error { return o.remove(full) })
+		return f.update(func(o *op) error { return o.remove(full) })
 	})
 }
 
@@ -114,7 +114,7 @@ func (o *op) remove(full string) error {
 // an error if the path does not exist.
 func (f *FS) RemoveAll(name string) error {
 	return f.withPath("removeall", name, func(full string) error {
-		err := f.s.update(func(o *op) error {
+		err := f.update(func(o *op) error {
 			dir, base, err := o.resolveParent(full)
 			if err != nil {
 				return err
@@ -147,7 +147,7 @@ func (f *FS) Rename(from, to string) error {
 		return pathError("rename", from, err)
 	}
 	return f.withPath("rename", from, func(from string) error {
-		return f.s.update(func(o *op) error { return o.rename(from, to) })
+		return f.update(func(o *op) error { return o.rename(from, to) })
 	})
 }
 

@@ -27,6 +27,9 @@ func (v *view) bindTx(tx *persist.Tx) error {
 	if err := v.store.joint.checkNotPublished(tx); err != nil {
 		return err
 	}
+	if err := v.checkNotTaken(); err != nil {
+		return err
+	}
 	return v.refreshOpenFiles()
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // store is one open file system: a Map, and the buffered changes that have not been committed to it yet.
@@ -38,6 +39,8 @@ type store struct {
 	sweepMu    sync.Mutex     // held during a sweep, which removes data that no file uses; acquired before mu
 	sweeper    sync.WaitGroup // background sweeps
 	changes    atomic.Uint64  // see FS.Changes
+	// ownTokens holds token and triedToken for readers, which do not have commitLock.
+	ownTokens atomic.Pointer[[2]token]
 
 	// mu guards the fields below. Readers also hold it while they read the Map. A joint transaction's store shares it with
 	// the outer store.
@@ -164,7 +167,7 @@ func (s *store) tryRead(fn func(*view) error) error {
 		return err
 	}
 	v := view{store: s}
-	return s.m.View(s.ctx, func(tx *persist.Tx) error {
+	return s.m.View(register.Deferred(s.ctx), func(tx *persist.Tx) error {
 		if err := v.bindTx(tx); err != nil {
 			return err
 		}
@@ -238,7 +241,7 @@ func (s *store) tryUpdate(fn func(*op) error) (*op, error) {
 // prepareOp runs fn and checks its changes for conflicts with the joint transaction. It does not apply them.
 func (s *store) prepareOp(fn func(*op) error) (*op, error) {
 	o := &op{view: view{store: s}}
-	err := s.m.View(s.ctx, func(tx *persist.Tx) error {
+	err := s.m.View(register.Deferred(s.ctx), func(tx *persist.Tx) error {
 		if err := o.bindTx(tx); err != nil {
 			return err
 		}
@@ -439,6 +442,7 @@ func (s *store) writeFrozen(tx *persist.Tx, f *frozenChanges, nextToken token) e
 		return err
 	}
 	s.triedToken = nextToken
+	s.ownTokens.Store(&[2]token{s.token, nextToken})
 	super := superblock{nextInode: f.nextInode, token: nextToken, hasStaged: f.hasStaged}
 	return errors.Join(f.changes.writeTo(tx), tx.Put([]byte(s.versionKey()), super.encode()))
 }

@@ -10,7 +10,7 @@ import (
 
 // ReadFile returns the contents of a file.
 func (f *FS) ReadFile(name string) ([]byte, error) {
-	file, err := f.OpenFile(name, os.O_RDONLY, 0)
+	file, err := f.forOneCall().OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (f *FS) WriteFile(name string, data []byte, perm fs.FileMode) error {
 		if _, err := t.Write(data); err != nil {
 			return err
 		}
-		return f.s.update(func(o *op) error { return o.linkTempFile(full, t.node, perm) })
+		return f.update(func(o *op) error { return o.linkTempFile(full, t.node, perm) })
 	})
 }
 

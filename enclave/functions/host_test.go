@@ -308,8 +308,8 @@ func TestCallersDemandARegister(t *testing.T) {
 	mustCall(t, c, "echo")
 }
 
-// Only a caller who sets Registered pays for a read of the register, and so detects a process that another has overtaken.
-func TestRegisteredCallDetectsAnOutdatedProcess(t *testing.T) {
+// Even a call without kv detects a process that another has overtaken, because its code, callers or secrets may be outdated.
+func TestCallDetectsAnOutdatedProcess(t *testing.T) {
 	t.Parallel()
 	p := newRollbackHost(t, withRegisters)
 	outdated := p.host
@@ -318,8 +318,6 @@ func TestRegisteredCallDetectsAnOutdatedProcess(t *testing.T) {
 	mustCall(t, p.newCaller(), "put", "a", "1")
 	p.switchTo(outdated)
 	c := p.newCaller()
-	mustCall(t, c, "echo")
-	c.Target.Registered = true
 	expectRefusal(t, c, client.CodeStorageRolledBack, "echo")
 }
 

@@ -24,7 +24,7 @@ var (
 	ErrFull = errors.New("mailbox: no capacity")
 	// ErrBusy means that too many messages are arriving at once. The same message can be delivered again.
 	ErrBusy = errors.New("mailbox: too many concurrent messages")
-	// ErrUnavailable means that this Box cannot reach a store that several Boxes share, or that Config.Versions has failed.
+	// ErrUnavailable means that this Box cannot reach its database or rollback register, or that Config.Versions has failed.
 	// The message may have been accepted. It can be delivered again, to any of the Boxes.
 	ErrUnavailable = errors.New("mailbox: the store is unavailable")
 	// ErrClosed means that the Box has been closed.
@@ -272,9 +272,7 @@ func (b *Box) update(ctx context.Context, grouped bool, fn func(tx *Tx) error) (
 		return nil, err
 	}
 
-	if b.isShared() {
-		b.peers.outageLogged.Store(false) // the commit shows that any outage is over
-	}
+	b.peers.outageLogged.Store(false) // the commit shows that any outage is over
 	for _, outboxKey := range tx.postedOutboxes {
 		b.postWaiters.notify(outboxKey)
 	}

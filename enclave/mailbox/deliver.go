@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Deliver reads an encrypted message from any transport, processes it, and writes an encrypted reply for its sender. A
@@ -25,7 +26,7 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	d := &delivery{Letter: letter.Letter, keyUse: letter.keyUse}
+	d := &delivery{Letter: letter.Letter, keyUse: letter.keyUse, arrived: persist.Now()}
 	if b.cfg.Topics[d.Topic].Stream != nil {
 		sealed.remaining += sealedSize(b.cfg.Limits.Stream)
 	}
@@ -56,6 +57,7 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 // delivery is the state of one message while Deliver processes it.
 type delivery struct {
 	*mail.Letter
+	arrived           persist.Instant
 	keyUse            *keyUse    // which key version the message uses; nil unless several are live
 	front             wire.Front // the header before the message's contents
 	appRan            bool       // one of the app's functions has been called
@@ -99,8 +101,16 @@ func (b *Box) runAppFunc(d *delivery, function func() error) error {
 
 // processLetter reads a message's contents and accepts it. For a streamed message, stream is the app's Outcome.Answer.
 func (b *Box) processLetter(ctx context.Context, d *delivery) (tx *Tx, stream io.Reader, err error) {
-	// Do not read the contents of a message that would be refused anyway.
-	if err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.order.Check(tx, d.Letter) }); err != nil {
+	topic := b.cfg.Topics[d.Topic]
+	grouped := topic.Grouped || topic.Handle == nil // the transaction may share its commit with others
+
+	// Do not read the contents of a message that would be refused anyway. This also keeps an outdated copy from running a function
+	// that may have external effects. Otherwise the commit detects such a copy, which saves a register read.
+	checkCtx := ctx
+	if grouped && topic.Stream == nil {
+		checkCtx = register.Deferred(ctx)
+	}
+	if err := b.cfg.Store.View(checkCtx, func(tx *persist.Tx) error { return b.order.Check(tx, d.Letter) }); err != nil {
 		return nil, nil, err
 	}
 	front, err := wire.ReadFront(d)
@@ -112,7 +122,6 @@ func (b *Box) processLetter(ctx context.Context, d *delivery) (tx *Tx, stream io
 	}
 	d.front = *front
 
-	topic := b.cfg.Topics[d.Topic]
 	if topic.Stream != nil {
 		return b.processStream(ctx, d, topic)
 	}
@@ -122,7 +131,6 @@ func (b *Box) processLetter(ctx context.Context, d *delivery) (tx *Tx, stream io
 		return nil, nil, readError(err)
 	}
 	letter := &Letter{Heading: d.Heading, Sender: d.Sender, Body: body, Received: b.cfg.Clock()}
-	grouped := topic.Grouped || topic.Handle == nil // the transaction may share its commit with others
 	tx, err = b.acceptLetter(ctx, d, grouped, func(tx *Tx) error {
 		if topic.Handle == nil {
 			return tx.enqueue(letter)
@@ -261,7 +269,7 @@ func (b *Box) refuseLetter(ctx context.Context, d *delivery, cause error) (*wire
 	reply := new(wire.Reply)
 	reply.Code, reply.Detail = codeOf(cause)
 
-	// During an outage of a shared store, the sender should try another instance. But that must not repeat changes that the app
+	// During an outage, the sender should try another instance. But that must not repeat changes that the app
 	// has already made outside the transaction.
 	hasSideEffects := d.appRan && b.cfg.Beside() != d.sideEffectsBefore
 	tryElsewhere := func(err error) bool { return b.isStoreOutage(err) && !hasSideEffects }
@@ -302,11 +310,13 @@ func (b *Box) refuseLetter(ctx context.Context, d *delivery, cause error) (*wire
 		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", d.Topic, "error", redactForLog(cause))
 	}
 
-	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.fillSenderState(tx, reply, d.Sender, d.Topic) })
-	if err != nil && tryElsewhere(err) {
+	// This also confirms the state on which the refusal rests. Without that, only a failure may be reported.
+	fill := func(tx *persist.Tx) error { return b.fillSenderState(tx, reply, d.Sender, d.Topic) }
+	err := b.cfg.Store.View(persist.Since(ctx, d.arrived), fill)
+	if err != nil && (tryElsewhere(err) || !isFailure(reply.Code)) {
 		return nil, b.reportUnavailable(ctx, err)
 	}
-	return reply, nil // if the sender's state could not be read for another reason, the reply's code alone is enough
+	return reply, nil
 }
 
 // isFailure reports whether code stands for a failure of the app or of the store, as opposed to a deliberate refusal.

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Letter is a decrypted and complete message from an authenticated sender.
@@ -207,6 +208,7 @@ func (b *Box) claimNext(ctx context.Context) (*Letter, error) {
 // stillQueued reports whether a message is still in the store. Another caller may have acknowledged the message between the
 // moment when checkOutOldest took its snapshot of the store and the moment when checkOutOldest checked the message out.
 func (b *Box) stillQueued(ctx context.Context, l *Letter) (queued bool, err error) {
+	ctx = register.Deferred(ctx) // checkOutOldest has just read the register
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
 		queued, err = tx.Has(b.queueKey(l.arrival))
 		return err

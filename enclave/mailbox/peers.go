@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Boxes in several processes can share a store. The store's transactions decide which messages are accepted, and in which order.
@@ -364,11 +365,14 @@ func (w *peerWatcher) releaseAllClaims() {
 	w.syncClaims(ctx)
 }
 
-// isStoreOutage reports whether err means that this Box cannot reach a shared store. Such an error may be temporary, and other
+// isStoreOutage reports whether err means that this Box cannot reach a shared store, or the register of a store in files. Such an error may be temporary, and other
 // Boxes may still reach the store.
 func (b *Box) isStoreOutage(err error) bool {
-	if _, fromApp := errors.AsType[appError](err); fromApp || !b.isShared() {
+	if _, fromApp := errors.AsType[appError](err); fromApp {
 		return false
+	}
+	if !b.isShared() {
+		return errors.Is(err, register.ErrUnchecked)
 	}
 	for _, permanent := range []error{persist.ErrTooLarge, persist.ErrCorrupt, persist.ErrReadOnly} {
 		if errors.Is(err, permanent) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // A sender signs only the key agreement of a message, not its contents. So a revoked build that has an old key version and one
@@ -87,7 +88,8 @@ func (u *keyUse) checkAndRecord(ctx context.Context) error {
 // u.newRecord, unless the message uses an older version.
 func (u *keyUse) updateRecord(ctx context.Context) (record []byte, err error) {
 	b := u.box
-	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
+	// A record only ever names newer versions, so an outdated one refuses no message wrongly. A later transaction detects the copy.
+	err = b.cfg.Store.View(register.Deferred(ctx), func(tx *persist.Tx) (err error) {
 		record, u.known, err = tx.Get(u.recordKey)
 		if err != nil || u.known || u.oldest {
 			return err

@@ -11,6 +11,8 @@ import (
 // Begin starts a writing transaction, for callers that cannot use Update. It waits until the previous writer has
 // finished or ctx ends. The caller must end the transaction with Commit or Rollback. Until then, other writers and
 // Close block.
+//
+// Begin reads the rollback register first, as View does. On files, Update saves that read.
 func (m *Map) Begin(ctx context.Context) (*Tx, error) {
 	if err := m.acquireWriteLock(ctx); err != nil {
 		return nil, err
@@ -46,6 +48,7 @@ const (
 // beginLocked starts a writing transaction. The caller holds m.writeLock. The transaction then owns that lock and the table
 // lock, if one was taken. On error, both are released.
 func (m *Map) beginLocked(ctx context.Context, mode refreshMode) (tx *Tx, err error) {
+	since := sinceOf(ctx) // before the refresh, which then counts for Tx.Confirm
 	var unlockTable func()
 	defer func() {
 		if err != nil {
@@ -80,6 +83,7 @@ func (m *Map) beginLocked(ctx context.Context, mode refreshMode) (tx *Tx, err er
 		return nil, err
 	}
 	tx.unlockTable = unlockTable
+	tx.since = since
 	return tx, nil
 }
 
@@ -97,6 +101,7 @@ func (m *Map) newWriteTx(ctx context.Context) (*Tx, error) {
 		write:          true,
 		unpin:          unpin,
 		began:          time.Now(),
+		since:          sinceOf(ctx),
 		entries:        v.entries,
 		accountedBytes: v.bytes,
 		changes:        map[string]int{},

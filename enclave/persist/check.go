@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/space"
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/enclave/persist/internal/v1"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Stats says how large a store is. It describes the newest confirmed state: the last one that was committed and, if the
@@ -58,7 +59,7 @@ func (m *Map) Stats() (Stats, error) {
 // Check reads every page of the newest confirmed state. It returns ErrCorrupt if a page was modified, or if it is
 // marked free, so that a later transaction could overwrite it. Check may run concurrently with transactions.
 func (m *Map) Check(ctx context.Context) error {
-	v, done, err := m.refreshAndPin(ctx)
+	v, done, err := m.refreshAndPin(register.Deferred(ctx)) // the result reveals no data
 	if err != nil {
 		return err
 	}

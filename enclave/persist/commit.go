@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // commitVersion commits the changes in t as the successor of v. It writes the pages, syncs them, advances the rollback
@@ -29,6 +30,7 @@ func (m *Map) commitVersion(ctx context.Context, v *version, next head, t *tree.
 		m.publishVersion(written)
 		return nil
 	}
+	began := Now()
 	written, err := m.files.commitTree(ctx, v, next, t)
 	if errors.Is(err, ErrFailed) || errors.Is(err, ErrConflict) {
 		return m.markFailed(err)
@@ -37,6 +39,7 @@ func (m *Map) commitVersion(ctx context.Context, v *version, next head, t *tree.
 		return err
 	}
 	oldestInUse := m.publishVersion(written)
+	m.recordRefresh(began) // the register accepted this version, so no other copy had a later one
 	m.files.reclaimPages(oldestInUse)
 	return nil
 }
@@ -51,7 +54,7 @@ func (m *Map) Compact(ctx context.Context) error {
 	var from []byte // the key at which the next transaction continues
 	// A store in a Table has no file to compact.
 	for m.table() == nil {
-		tx, err := m.Begin(ctx)
+		tx, err := m.Begin(register.Deferred(ctx))
 		if err != nil {
 			return err
 		}

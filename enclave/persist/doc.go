@@ -27,6 +27,9 @@
 // compare-and-swap. A version is "confirmed" once the register holds its digest. A Map without a register must set
 // [Options.NoFreshnessUnsafe].
 //
+// The host can also keep an outdated process running. So each transaction either advances the register or reads it, and fails while
+// the cluster is unreachable.
+//
 // A file lock prevents two writers from opening a store by accident on one machine. If the host does not honour the
 // lock, only the Register detects the second writer ([ErrConflict]).
 //

@@ -31,6 +31,7 @@ func (m *Map) Draft(ctx context.Context, timeout time.Duration) (*Tx, error) {
 			return nil, ctx.Err()
 		}
 	}
+	ctx = Since(ctx, sinceOf(ctx)) // so that the refresh counts for Tx.Confirm
 	if err := m.refreshIfNeeded(ctx, forReader); err != nil {
 		return nil, err
 	}

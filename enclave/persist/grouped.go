@@ -174,8 +174,7 @@ type groupedTxState struct {
 	dependsOn *commitGroup // the last group whose changes the transaction sees, or nil
 	next      *commitGroup // the first group that is added after the transaction began
 	version   uint64       // the version that the transaction's starting state will have once it is committed
-	since     Instant      // the transaction must see all commits before this instant
-	fresh     bool         // the starting state is known to include those commits, provided that dependsOn commits
+	fresh     bool         // the starting state is known to include all commits before Tx.since, provided that dependsOn commits
 	changes   map[string]change
 }
 
@@ -200,7 +199,8 @@ func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
 // beginGrouped implements BeginGrouped. The caller holds the write lock.
 func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 	m.retained.release()
-	state := &groupedTxState{since: sinceOf(ctx), changes: map[string]change{}}
+	since := sinceOf(ctx)
+	state := &groupedTxState{changes: map[string]change{}}
 	m.queue.mu.Lock()
 	state.next = m.queue.nextGroup()
 	m.queue.mu.Unlock()
@@ -211,12 +211,13 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 				return nil, err
 			}
 		}
-		state.fresh = m.table() == nil || m.refreshedAfter(state.since)
+		state.fresh = m.refreshedAfter(since)
 		tx, err := m.newWriteTx(ctx)
 		if err != nil {
 			return nil, err
 		}
 		tx.grouped = state
+		tx.since = since
 		state.version = tx.base.version + uint64(len(groups)) // each pending group becomes one version
 		if len(groups) == 0 {
 			return tx, nil
@@ -301,10 +302,22 @@ func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 	}
 }
 
-// Confirm waits until the starting state of a grouped transaction is confirmed, and checks that this state was the newest.
-// BeginGrouped describes the errors. Call Confirm before the transaction has an external effect, or after Rollback before
-// you reveal the reason. A transaction that is not grouped always reads a confirmed state, so Confirm does nothing for it.
+// Confirm waits until the starting state of the transaction is confirmed, and checks that this state was the newest. Map.Confirm
+// and BeginGrouped describe the errors. Call it before a transaction of Update, UpdateGrouped or BeginGrouped has an external
+// effect, or after Rollback before you reveal the reason. Other transactions have made this check when they began.
 func (tx *Tx) Confirm(ctx context.Context) error {
+	if err := tx.confirmGroupedBase(ctx); err != nil {
+		return err
+	}
+	if !tx.write || !tx.base.inFile() {
+		return nil
+	}
+	return tx.m.confirmFiles(ctx, tx.since)
+}
+
+// confirmGroupedBase waits for the commits that a grouped transaction has read. In a Table, it also checks that no other host had
+// committed after them.
+func (tx *Tx) confirmGroupedBase(ctx context.Context) error {
 	state := tx.grouped
 	if state == nil {
 		return nil
@@ -316,15 +329,15 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 		if state.dependsOn.err != nil {
 			return ErrAborted
 		}
-		// If the group's commit began after state.since, its success proves that the starting state was the newest.
-		if state.dependsOn.began.n > state.since.n {
+		// If the group's commit began after tx.since, its success proves that the starting state was the newest.
+		if state.dependsOn.began.n > tx.since.n {
 			state.fresh = true
 		}
 	}
-	if state.fresh {
+	if state.fresh || tx.base.inFile() {
 		return nil
 	}
-	if err := tx.m.refreshIfNeeded(Since(ctx, state.since), forReader); err != nil {
+	if err := tx.m.refreshIfNeeded(Since(ctx, tx.since), forReader); err != nil {
 		return err
 	}
 	current, err := tx.m.currentVersion()
@@ -346,7 +359,7 @@ func (tx *Tx) leaveGroup() error {
 	if state == nil {
 		return nil
 	}
-	if err := tx.Confirm(tx.ctx); err != nil {
+	if err := tx.confirmGroupedBase(tx.ctx); err != nil {
 		return err
 	}
 	if state.dependsOn != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/batch"
 )
 
-// Map is an open store. It is safe for concurrent use: readers never block, and writers run one at a time.
+// Map is an open store. It is safe for concurrent use: readers never wait for a writer, and writers run one at a time.
 type Map struct {
 	name     string
 	register Register // the rollback register; may be nil
@@ -29,6 +29,7 @@ type Map struct {
 	refreshes batch.Func[bool, struct{}] // see refreshIfNeeded
 	commits   atomic.Uint64
 	queue     commitQueue
+	reads     readQueue // see confirmFiles
 
 	writeLock chan struct{} // holds one token; receive it to lock, and send it back to unlock
 	retained  retainedLock
@@ -188,7 +189,11 @@ func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 	if opts.Table != nil {
 		return m.openInTable(ctx, opts)
 	}
+	began := Now()
 	err = m.openFile(ctx, opts)
+	if err == nil {
+		m.recordRefresh(began)
+	}
 	if errors.Is(err, ErrNotFound) && m.register != nil {
 		// The files are missing. If the register was ever used, the store did exist, so this is a rollback.
 		n, _, readErr := readRegister(ctx, m.register)

@@ -80,6 +80,7 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, onMigrated f
 	if err != nil {
 		return fmt.Errorf("persist: migrating: %w", err)
 	}
+	m.files.confirming.Store(v)
 	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
 		return m.markFailed(fmt.Errorf("%w: the register did not confirm the migration: %w", ErrFailed, err))
 	}

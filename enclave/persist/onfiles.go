@@ -45,6 +45,8 @@ type fileBackend struct {
 
 	cache    *tree.Cache
 	register Register
+	// confirming is the last version that was offered to the register. See Map.compareFilesWithRegister.
+	confirming atomic.Pointer[version]
 
 	// Only the writer uses these fields.
 	seal        *sealer
@@ -271,6 +273,7 @@ func (p *fileBackend) commitTree(ctx context.Context, v *version, next head, t *
 		}
 		return nil, fmt.Errorf("persist: the transaction was not written: %w", err)
 	}
+	p.confirming.Store(written)
 	if err := advanceRegister(ctx, p.register, written.registered, written.digest); err != nil {
 		if errors.Is(err, ErrConflict) {
 			return nil, p.classifyConflict(ctx, written)

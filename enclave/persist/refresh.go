@@ -2,14 +2,15 @@ package persist
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Other hosts can change a store in a Table, so a transaction begins with a refresh. A refresh reads the store's rollback
-// register, and also the Table if the register has changed.
+// register, and also the Table if the register has changed. For a store in files, see confirm.go.
 
 const (
 	maxRefreshBatch        = 1 << 12 // transactions that can share one refresh
@@ -33,17 +34,21 @@ func Now() Instant { return Instant{instants.Add(1)} }
 type sinceKey struct{}
 
 // Since returns a context for transactions that must see all commits before t, but need no later ones. Such a
-// transaction skips the register read if its Map has made one after t. The zero Instant never skips it.
+// transaction skips the register read if its Map has begun one after t. The zero Instant never skips it.
 //
 // Use the context for one attempt only, because a retry with it may see the same state again.
 func Since(ctx context.Context, t Instant) context.Context {
 	return context.WithValue(ctx, sinceKey{}, t)
 }
 
-// refreshIfNeeded picks up the commits of other hosts. Transactions that begin at the same time share one refresh.
+// refreshIfNeeded picks up the commits of other hosts. Transactions that begin at the same time share one refresh. A store in files
+// cannot follow another copy, so it only checks that none has committed.
 func (m *Map) refreshIfNeeded(ctx context.Context, writes bool) error {
 	if m.table() == nil {
-		return nil
+		if register.IsDeferred(ctx) {
+			return nil
+		}
+		return m.confirmFiles(ctx, sinceOf(ctx))
 	}
 	if m.refreshedAfter(sinceOf(ctx)) {
 		// A writer of a contended store refreshes anyway. It has waited for another host, so its state is probably
@@ -106,45 +111,4 @@ func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, erro
 	}
 	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
 	return make([]struct{}, len(writes)), nil // one empty result for each transaction
-}
-
-// Confirm asks the register whether the open store is still the newest. A store in files does not check this for
-// read-only transactions, so it would not notice that a copy of its files has been written to elsewhere. If that has
-// happened, the Map stops with ErrConflict.
-func (m *Map) Confirm(ctx context.Context) error {
-	if m.register == nil {
-		return fmt.Errorf("%w: the store has no Register", ErrOptions)
-	}
-	if m.table() != nil { // every transaction already checks
-		return nil
-	}
-	matchesRegister := func() (bool, error) {
-		v, err := m.currentVersion()
-		if err != nil {
-			return false, err
-		}
-		_, digest, err := readRegister(ctx, m.register, receiptOf(m.register))
-		return digest == v.digest, err
-	}
-	if ok, err := matchesRegister(); ok || err != nil {
-		return err
-	}
-
-	// The mismatch may come from a concurrent commit of this Map, so check again under the write lock.
-	select {
-	case <-m.writeLock: // writeLock is taken by receiving its token
-		defer func() { m.writeLock <- struct{}{} }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if err := m.queue.awaitAll(ctx); err != nil {
-		return err
-	}
-	if ok, err := matchesRegister(); ok || err != nil {
-		return err
-	}
-	if m.table() != nil { // the store has migrated to a Table meanwhile
-		return nil
-	}
-	return m.markFailed(fmt.Errorf("%w: the register holds another state", ErrConflict))
 }

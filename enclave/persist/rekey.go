@@ -6,6 +6,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // rekeyStepPages is the approximate number of pages that one transaction of Rekey writes. Other writers wait for at
@@ -73,7 +74,7 @@ func (p *rekeyPass) readAhead(ctx context.Context, m *Map) {
 
 // runStep runs one transaction of the pass. done is true if it found nothing left to re-encrypt.
 func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) {
-	tx, err := m.Begin(ctx)
+	tx, err := m.Begin(register.Deferred(ctx))
 	if err != nil {
 		return false, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Tx is one transaction. It is not safe for concurrent use. A transaction from View or Update ends when the callback
@@ -27,7 +28,8 @@ type Tx struct {
 	unpin       func() // releases the pin on base
 	unlockTable func() // releases the table lock; nil if it is not held
 	began       time.Time
-	err         error // the first read error, which aborts the transaction
+	since       Instant // a transaction that may write must see all commits before this instant; see Confirm
+	err         error   // the first read error, which aborts the transaction
 
 	entries        uint64         // number of entries in the store, including the transaction's changes
 	accountedBytes uint64         // accounted size of the store, including the transaction's changes
@@ -45,6 +47,10 @@ type Tx struct {
 // View runs fn on the newest confirmed state, and returns fn's error. A state is confirmed once it is durable and the
 // rollback register, if there is one, has recorded it. The state does not change while fn runs. Any number of Views can run
 // concurrently with each other and with a writer.
+//
+// View reads the register before it calls fn, so fn sees every commit that any process had acknowledged when View was called.
+// Concurrent Views share that read; see also [Since]. If the cluster does not answer, the error matches ErrRegister. If another
+// copy of the store's files has committed, the Map stops with ErrConflict.
 func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -75,6 +81,9 @@ func (tx *Tx) withReadError(err error) error {
 // store is reopened. Calling Update inside Update deadlocks.
 //
 // For a store in a Table, fn runs again on the newer state if another host commits first, so it must have no side effects.
+//
+// For a store in files, the commit shows whether fn has read the newest state. If there is no commit, Update reads the register
+// before it returns. So fn must call [Tx.Confirm] before it has an effect outside the transaction.
 func (m *Map) Update(ctx context.Context, fn func(*Tx) error) error {
 	for try := 1; ; try++ {
 		err := m.updateOnce(ctx, fn)
@@ -88,7 +97,7 @@ func (m *Map) Update(ctx context.Context, fn func(*Tx) error) error {
 }
 
 func (m *Map) updateOnce(ctx context.Context, fn func(*Tx) error) error {
-	tx, err := m.Begin(ctx)
+	tx, err := m.Begin(register.Deferred(ctx))
 	if err != nil {
 		return err
 	}
@@ -111,8 +120,8 @@ func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 	return tx.Commit(ctx)
 }
 
-// abortWith rolls the transaction back, and returns reason. That error may reveal what the transaction has read, and a grouped
-// transaction reads commits that can still fail. So abortWith first waits until those commits are confirmed.
+// abortWith rolls the transaction back, and returns reason. That error may reveal what the transaction has read, so
+// abortWith first confirms that.
 func (tx *Tx) abortWith(ctx context.Context, reason error) error {
 	tx.Rollback() // before the wait, so that other writers are not blocked
 	if err := tx.Confirm(ctx); err != nil {
@@ -144,10 +153,12 @@ func (tx *Tx) Commit(ctx context.Context) error {
 		return tx.commitGrouped(ctx)
 	}
 
-	var err error
-	if len(tx.changes) > 0 {
-		err = tx.commitChanges(ctx)
+	if len(tx.changes) == 0 {
+		err := tx.Confirm(ctx)
+		tx.notifyPartners(err)
+		return err
 	}
+	err := tx.commitChanges(ctx)
 	if errors.Is(err, errLostRace) {
 		// Another host has committed first, and could do so at every retry. But a busy host regularly waits for the table lock
 		// (see yieldToOtherHosts), so keeping that lock makes it pause for our retry.

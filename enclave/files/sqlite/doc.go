@@ -22,6 +22,9 @@
 // processes a message. Either both commit, or neither does. If a handler writes to the database without Update, that write
 // commits at once, and remains even if the handler's transaction fails.
 //
+// Each transaction, and each statement outside one, first reads the Map's rollback register. It fails if another copy of the files has
+// committed, or while the cluster is unreachable. Put a request's queries into one transaction, so that they share that read.
+//
 // # Connections
 //
 // Several connections of one process may use a database concurrently. SQLite allows one writer at a time, and a commit

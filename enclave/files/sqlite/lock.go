@@ -99,6 +99,11 @@ func (f *file) Lock(level vfs.LockLevel) error {
 	if level >= vfs.LOCK_RESERVED && f.flags&vfs.OPEN_READONLY != 0 {
 		return sqlite3.IOERR_LOCK
 	}
+	if level == vfs.LOCK_SHARED && f.adapter.confirmsAtLock && f.joint == nil {
+		if err := f.adapter.confirm(); err != nil {
+			return toSQLiteError(err, sqlite3.IOERR_RDLOCK)
+		}
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch level {

@@ -56,7 +56,7 @@ func Open(fsys *files.FS, name string, opts Options) (*sql.DB, error) {
 		return nil, fmt.Errorf("sqlite: Memory must be between 1 MiB and 4 GiB, not %d bytes", opts.Memory)
 	}
 
-	c := &connector{name: "claviger-" + rand.Text(), adapter: &vfsAdapter{fs: fsys}, opts: opts}
+	c := &connector{name: "claviger-" + rand.Text(), adapter: newAdapter(fsys), opts: opts}
 	params := url.Values{"vfs": {c.name}}
 	maps.Copy(params, opts.Params)
 	uri := url.URL{Scheme: "file", OmitHost: true, Path: "/" + name, RawQuery: params.Encode()}
@@ -85,17 +85,26 @@ func (c *connector) Connect(ctx context.Context) (driverapi.Conn, error) {
 	if err := c.initConn(conn.(driver.Conn).Raw()); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return conn, nil
+	return &confirmingConn{driverConn: conn.(driverConn), adapter: c.adapter}, nil
 }
 
-// initConn sets up a new connection. Unless the caller has set cache_size, it raises the page cache from SQLite's default of
-// 2 MB, so that the cache holds the largest transaction that can be committed without a journal. It then calls Options.Init.
+// defaultPragmas apply unless Options.Params sets them.
+var defaultPragmas = [][2]string{
+	// SQLite's 2 MB would not hold the largest transaction that can be committed without a journal. A negative size is in KiB.
+	{"cache_size", "-8000"},
+	// With a write-ahead log, the library would otherwise acknowledge a commit that is only in memory.
+	{"synchronous", "full"},
+}
+
+// initConn sets up a new connection, and then calls Options.Init.
 func (c *connector) initConn(conn *sqlite3.Conn) error {
-	hasCacheSize := slices.ContainsFunc(c.opts.Params["_pragma"], func(p string) bool {
-		return strings.Contains(strings.ToLower(p), "cache_size")
-	})
-	if !hasCacheSize {
-		if err := conn.Exec("PRAGMA cache_size = -8000"); err != nil { // a negative size is in KiB
+	for _, pragma := range defaultPragmas {
+		name, value := pragma[0], pragma[1]
+		setsIt := func(p string) bool { return strings.Contains(strings.ToLower(p), name) }
+		if slices.ContainsFunc(c.opts.Params["_pragma"], setsIt) {
+			continue
+		}
+		if err := conn.Exec("PRAGMA " + name + " = " + value); err != nil {
 			return err
 		}
 	}

@@ -68,6 +68,8 @@ func Update(ctx context.Context, tx files.Transaction, db *sql.DB, fn func(q *sq
 		if !ok {
 			return errForeignDB
 		}
+		s.confirming, _ = c.(*confirmingConn)
+		s.setInUpdate(true)
 		return s.begin(ctx, tx, raw.Raw())
 	})
 	if err != nil {
@@ -88,8 +90,15 @@ func Update(ctx context.Context, tx files.Transaction, db *sql.DB, fn func(q *sq
 
 // session is a connection whose databases take part in a Map's transaction, for the duration of one call of Update.
 type session struct {
-	conn *sqlite3.Conn
-	dbs  []joinedDB
+	conn       *sqlite3.Conn
+	dbs        []joinedDB
+	confirming *confirmingConn // the same connection, or nil if it does not come from Open
+}
+
+func (s *session) setInUpdate(inUpdate bool) {
+	if s.confirming != nil {
+		s.confirming.inUpdate = inUpdate
+	}
 }
 
 // joinedDB is one database of a session, with what is needed to restore it when the session ends.
@@ -195,6 +204,7 @@ func (f *file) useMemoryJournal(conn *sqlite3.Conn, pragma string) (mode string,
 // still differs from the cached version. Later the two might be equal again: if the transaction is rolled back, the next
 // schema change gets the same version number.
 func (s *session) end() error {
+	s.setInUpdate(false)
 	if len(s.dbs) > 0 && !s.conn.GetAutocommit() {
 		// The SQL transaction is still open because its context has ended. Package sql then rolls back, but asynchronously.
 		// Roll back now, so that the rollback cannot reach the original file, which other connections use.

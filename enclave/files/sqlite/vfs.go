@@ -20,11 +20,21 @@ import (
 
 // VFS returns fsys as an SQLite VFS, for programs that open connections without [Open]. Register it under a name with
 // vfs.Register, and then open "file:orders.db?vfs=NAME".
-func VFS(fsys *files.FS) vfs.VFS { return &vfsAdapter{fs: fsys} }
+//
+// Such a connection reads the rollback register whenever it locks the database. With a write-ahead log or locking_mode=exclusive it
+// keeps its lock, so call [persist.Map.Confirm] before each transaction, or use Open.
+func VFS(fsys *files.FS) vfs.VFS {
+	adapter := newAdapter(fsys)
+	adapter.confirmsAtLock = true
+	return adapter
+}
 
 // vfsAdapter implements SQLite's VFS interface on a files.FS.
 type vfsAdapter struct {
-	fs       *files.FS
+	fs             *files.FS // reads the rollback register only once
+	confirmed      *files.FS // the same file system, for confirm
+	confirmsAtLock bool      // the connections are not confirmingConns
+
 	syncSeen atomic.Bool // SQLite has synced a database, so it does not run with synchronous=off
 
 	mu        sync.Mutex

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // Request is a call that has been decrypted.
@@ -25,16 +26,21 @@ type Request struct {
 type call struct {
 	*Request
 	execution
+	// deferred says that the call uses a store in files without first reading its register. It commits or reads the register after
+	// its function has run, when other calls can share that.
+	deferred bool
 }
 
 // Call runs a request and returns its reply.
 func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 	running := p.pool.Calls.Begin(p.id, r.Function)
-	c := &call{r, execution{project: p, function: r.Function, args: r.Args, running: running}}
+	c := &call{Request: r, execution: execution{project: p, function: r.Function, args: r.Args, running: running}}
 	c.optimistic = c.mayRunOptimistically()
+	c.deferred = c.mayDeferConfirmation()
 	reply := c.answer(ctx)
-	if c.needsRestart { // the optimistic attempt has had no effect
+	if c.needsRestart { // the first attempt has had no effect
 		c.optimistic = false
+		c.deferred = false
 		c.needsRestart = false
 		reply = c.answer(ctx)
 	}
@@ -69,6 +75,13 @@ func (c *call) mayRunOptimistically() bool {
 	return recentlyConfirmed && current.patterns.lookUp(c.Function).writes
 }
 
+// mayDeferConfirmation reports whether the call can set c.deferred. If it is then refused before its function runs, it is restarted
+// without that, because the refusal may rest on an outdated copy.
+func (c *call) mayDeferConfirmation() bool {
+	_, current := c.project.loadedState()
+	return current != nil && current.mayBeOutdatedCopy() && len(c.Result) == 0
+}
+
 // answer takes a call through all its steps, and returns the reply.
 func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	p := c.project
@@ -80,7 +93,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 			return c.refusalReply(wire.Refuse(wire.CodeDeadline, "the call was cancelled before it started"))
 		}
 		_, isRefusal := err.(*wire.CallError)
-		c.needsRestart = c.optimistic && isRefusal
+		c.needsRestart = (c.optimistic || c.deferred) && isRefusal
 		return c.refusalReply(withoutLoadDiagnostics(p.refusalFor(err)))
 	}
 	c.current = current
@@ -104,13 +117,13 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 
 	// 4. A request for a job's result needs no further checks, because the job records the code that its caller expected.
 	if len(c.Result) > 0 {
-		return current.forCaller(jobResult(ctx, current.store, c.Result))
+		return current.forCaller(jobResult(persist.Since(ctx, c.arrived), current.store, c.Result))
 	}
 
 	// 5. Check what the caller expects of the deployment, and the limits that the owner has set.
 	caller, refused := c.admitCaller(current)
 	if refused != nil {
-		c.needsRestart = c.optimistic
+		c.needsRestart = c.optimistic || c.deferred
 		return wire.ReplyOf(refused)
 	}
 	defer caller.End()
@@ -119,7 +132,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 
 	// 6. An asynchronous call is stored as a job.
 	if c.Later {
-		return acceptJob(ctx, current, &records.Job{
+		return acceptJob(register.Deferred(ctx), current, &records.Job{
 			Function:  c.Function,
 			Code:      c.Code,
 			Accepted:  p.pool.clock().UnixMilli(),
@@ -135,7 +148,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 
 	// 7. Run the function as one transaction. The reply waits until everything that it has read or written is confirmed.
 	start := time.Now()
-	reply := c.run(ctx)
+	reply := c.run(register.Deferred(ctx))
 	if logForOwner && !c.needsRestart {
 		p.log.add(logEntry(c.Function, c.Code, reply, p.pool.clock(), time.Since(start), c.caller))
 	}
@@ -163,7 +176,13 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 	if store, _ := p.loadedState(); c.optimistic && store != nil {
 		freshAsOf = store.opened
 	}
+	if c.deferred {
+		ctx = register.Deferred(ctx)
+	}
 	readCtx := persist.Since(ctx, freshAsOf)
+	if !p.site.Shared() { // no other host writes to files, so opening and loading can share the check too
+		ctx = readCtx
+	}
 	if err := p.syncWithStore(readCtx); err != nil {
 		return nil, err
 	}
@@ -203,14 +222,14 @@ func (c *call) admitCaller(d *deployed) (*callers.Use, *wire.CallError) {
 	return caller, caller.Begin()
 }
 
-// checkRegister refuses a store without a rollback register. Unless the caller waives that, it also asks the cluster to confirm that
-// the register holds the store's current state.
+// checkRegister refuses a store without a rollback register. If the caller wants that, it confirms the store even for a project
+// without data.
 func (c *call) checkRegister(ctx context.Context) *wire.CallError {
 	store := c.current.store
 	if !store.hasRegister {
 		return wire.Refuse(wire.CodePromise, "this host keeps the project without a rollback register, so it could roll the data back")
 	}
-	if !c.WantsConfirmation() {
+	if !c.WantsConfirmation() || c.current.settings.Data != wire.DataNone { // with data, every call is confirmed
 		return nil
 	}
 	switch err := store.Confirm(ctx); {

@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 // errRedeployed reports that other code was deployed between the start of a call and its first kv operation. Old code
@@ -192,6 +193,12 @@ func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted
 	return nil
 }
 
+// mayBeOutdatedCopy reports whether calls must confirm a store in files, because another copy of it may have newer data, code,
+// callers or secrets. With "data: none", checkStillNewest takes the place of that.
+func (d *deployed) mayBeOutdatedCopy() bool {
+	return d.store.hasRegister && !d.store.Shared() && d.settings.Data != wire.DataNone
+}
+
 // mayFetch reports whether the functions can reach other servers.
 func (d *deployed) mayFetch() bool { return d.egress != nil && len(d.settings.Fetch) > 0 }
 
@@ -221,8 +228,8 @@ func (d *deployed) checkStillNewest(ctx context.Context) error {
 	// The answer is cached for all calls, so the cancellation of this call must not abort the check.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookupTimeout)
 	defer cancel()
-	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a failed store must not block calls that need no store
-	const compareOnly = false                                     // do not announce the deployment as the newest
+	receipt, _ := records.Read(register.Deferred(ctx), d.store.Map, records.Receipt) // a failed store must not block calls that need no store
+	const compareOnly = false                                                        // do not announce the deployment as the newest
 	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, compareOnly)
 	d.lastCheck = time.Now()
 	if err != nil && !errors.Is(err, lastdeploy.ErrBehind) {

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
@@ -127,7 +128,7 @@ func (e *execution) failureRefusal(inv *invocation, engineErr error) *wire.CallE
 	switch {
 	case err == nil:
 		return p.engineRefusal(engineErr)
-	case cancelled && !mayHaveCommitted:
+	case cancelled && !mayHaveCommitted && !errors.Is(err, register.ErrUnchecked):
 		return wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, workloadkeys.ErrRetired):
 		return wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")

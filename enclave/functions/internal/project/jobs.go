@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/register"
 )
 
 const (
@@ -119,6 +120,7 @@ type jobRunner struct {
 // which work is next due, or zero if there is none. The result stuck says that the round has failed for a reason that may
 // persist.
 func doDueWork(ctx context.Context, p *Project) (due time.Time, stuck bool) {
+	ctx = register.Deferred(ctx) // a job's only effects are its commit and its fetches, and both detect an outdated copy
 	r := &jobRunner{project: p, clock: p.pool.clock}
 	if dueNow, later := r.hasWork(ctx); !dueNow {
 		return later, false

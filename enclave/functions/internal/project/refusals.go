@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/register"
 	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -99,7 +100,7 @@ func (p *Project) refusalFor(err error) *wire.CallError {
 		p.warnOnError("a project cannot get its key", err)
 		return wire.Refuse(wire.CodeBusy,
 			"the cluster may have lost the version of the project's key. Ask the approvers of the host's policy to run 'claviger repair'")
-	case p.site.Shared() && refusal.RepairOf(err) != refusal.NoRepair:
+	case (p.site.Shared() || is(register.ErrUnchecked)) && refusal.RepairOf(err) != refusal.NoRepair:
 		p.warnOnError("a project waits for the repair of the cluster", err)
 		return wire.Refuse(wire.CodeBusy,
 			"the cluster was restored, and waits for its repair. Ask the approvers of the host's policy to finish 'claviger repair'")
@@ -120,6 +121,9 @@ func (p *Project) refusalFor(err error) *wire.CallError {
 		return wire.Refuse(wire.CodeElsewhere, "%v; ask its owner to deploy it on this host too", lastdeploy.ErrBehind)
 	case is(errCodeUnconfirmed):
 		return wire.Refuse(wire.CodeBusy, "%v; try again, or use another host", errCodeUnconfirmed)
+	case is(register.ErrUnchecked):
+		p.warnOnError("a project's calls are refused as busy until the cluster confirms its store", err)
+		return wire.Refuse(wire.CodeBusy, "the cluster could not confirm that this host has the newest data; try again")
 	case is(wire.ErrUnreached):
 		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
 

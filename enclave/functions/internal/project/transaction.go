@@ -302,6 +302,8 @@ func (t *transaction) confirmReads(ctx context.Context) error {
 		return t.tx.Confirm(ctx)
 	case t.optimistic:
 		return t.current.store.View(persist.Since(ctx, t.arrived), t.checkDeployment)
+	case t.current.mayBeOutdatedCopy():
+		return t.current.store.Confirm(persist.Since(ctx, t.arrived))
 	}
 	return nil
 }
@@ -414,7 +416,7 @@ func (t *transaction) commitOrConfirm(ctx context.Context, reply *wire.ReplyMess
 		err := t.retryWithReplay(ctx, func() error { return t.tryCommit(ctx, reply) })
 		return t.recordError(err) == nil
 	}
-	if t.tx == nil && !t.optimistic { // there is nothing to confirm
+	if t.tx == nil && !t.optimistic && !t.current.mayBeOutdatedCopy() { // there is nothing to confirm
 		return true
 	}
 	if t.err != nil && !dependsOnData(t.err) { // the reply will be an error that reveals no data, so no confirmation is needed
