@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 )
 
 const (
@@ -146,7 +147,8 @@ func (s *site) appendAsGuest(g guest, texts ...string) error {
 	return nil
 }
 
-// presentGuestState reads the newest blob, whose receipt brings the restored register up to date.
+// presentGuestState reads the newest blob, whose receipt brings the restored register up to date. The recording has rotated the
+// keys after that blob, and the restore has lost its commit. Releases after 0.14.0 cannot tell it from a forgery, so the approvers accept it.
 func (s *site) presentGuestState(g guest) error {
 	defer s.useGuestAgent(g)()
 	blob, err := os.ReadFile(s.path(guestState + ".state"))
@@ -154,7 +156,22 @@ func (s *site) presentGuestState(g guest) error {
 		return err
 	}
 	_, err = s.callSealAgent(stateCall("read", guestState, blob))
+	if err == nil || !mayBeForged(err) {
+		return err
+	}
+	accept := []string{
+		"policy", "registers", shop, "--name", ledgerProgram + "/state/" + guestState, "--accept", fmt.Sprintf("%x", sha256.Sum256(blob)),
+	}
+	if err := s.claviger(nil, signed(accept, "alice", "bob")...); err != nil {
+		return err
+	}
+	_, err = s.callSealAgent(stateCall("read", guestState, blob))
 	return err
+}
+
+// mayBeForged reports whether the agent has refused a blob for its key version, or because the newest version is in doubt.
+func mayBeForged(err error) bool {
+	return strings.Contains(err.Error(), "the cluster has no commit of this blob") || strings.Contains(err.Error(), "awaits its repair")
 }
 
 // readGuestState is like readStateWithAgent for guestState.

@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 // keptKey answers every request with one earlier reply.
@@ -188,6 +189,32 @@ func TestCrashBeforeARotationNeedsAnAcceptance(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "ROLLS BACK") {
 			b.t.Errorf("an older blob after the acceptance: got %v, want a warning of a rollback", err)
 		}
+	})
+}
+
+// The restore has lost the rotation, so version 1 looks like the newest until the repair is finished.
+func TestOldKeyIsRefusedUntilTheRepairIsFinished(t *testing.T) {
+	withBalance(t, func(b *balance) {
+		oldKey := keepFirstKey(b.t, b.site, b.build)
+		keys := b.start("m")
+		mustSucceed(b.t, b.add(keys, "a"))
+		restore := takeSnapshot(b.t, b.site, b.site.recoverAndClose)
+		b.policy.Rotate()
+		restore()
+		b.site.signRepair(governtest.Person.Reopen)
+		time.Sleep(settlingTime)
+
+		forged := forgeSuccessor(b.t, oldKey, "balance", 2, b.disk.blob)
+		if data, err := keys.ReadState(b.t.Context(), "balance", honestDisk(forged)); !errors.Is(err, claviger.ErrUnconfirmed) {
+			b.t.Errorf("the forged blob reads %q, %v; want ErrUnconfirmed", data, err)
+		}
+		b.want(keys, "a")
+
+		// The approvers need not wait for the repair if they trust a blob.
+		acceptState(b.t, b.policy, "orders/state/balance", forged)
+		time.Sleep(2 * time.Second)
+		b.disk = honestDisk(forged)
+		b.want(keys, "1000000")
 	})
 }
 
