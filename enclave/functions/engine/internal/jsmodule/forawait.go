@@ -17,7 +17,7 @@ var forAwaitCorrections = []meter.Correction{
 	// has_iterator at offset 76. Its using_scope_level at offset 80 is -1 and never read, so 0 marks the loop as async.
 	// The binding is compiled before the iterable, but runs with an open iterator, and a yield in it can return.
 	insertBetween("the mark of for await",
-		[]byte{0x20, 0x05, 0x20, 0x05, 0x2d, 0x00, 0x4c, 0x41, 0xf8, 0x01, 0x71, 0x3a, 0x00, 0x4c},
+		clearLoopFlags,
 		[]byte{0x20, 0x02, 0x04, 0x40, // if is_async {
 			0x20, 0x05, 0x41, 0x01, 0x3a, 0x00, 0x4c, // has_iterator = true
 			0x20, 0x05, 0x41, 0x00, 0x36, 0x02, 0x50, 0x0b}, // using_scope_level = 0 }
@@ -25,7 +25,7 @@ var forAwaitCorrections = []meter.Correction{
 	insertBetween("the iterable of for await",
 		nil,
 		[]byte{0x20, 0x05, 0x41, 0x00, 0x3a, 0x00, 0x4c}, // has_iterator = false, until it has been compiled
-		slices.Concat([]byte{0x20, 0x00, 0x41, 0x01}, call(fnParseAssignExpr), []byte{0x0d, 0x08, 0x20, 0x00, 0x20, 0x00})),
+		parseIterable),
 	// Local 9 is the label of the step, 10 that of the next element, and 13 that of break.
 	insertBetween("an exception in for await",
 		slices.Concat([]byte{0x20, 0x01}, constant(opForAwaitOfStart), call(fnEmitOp)),
@@ -66,12 +66,19 @@ var forAwaitCorrections = []meter.Correction{
 		[]byte{0x0d, 0x00, 0x02, 0x40, 0x02, 0x40, 0x20, 0x05, 0x20, 0x01, 0x47}),
 }
 
+// Places in js_parse_for_in_of.
+var (
+	clearLoopFlags = []byte{0x20, 0x05, 0x20, 0x05, 0x2d, 0x00, 0x4c, 0x41, 0xf8, 0x01, 0x71, 0x3a, 0x00, 0x4c}
+	parseIterable  = slices.Concat([]byte{0x20, 0x00, 0x41, 0x01}, call(fnParseAssignExpr), []byte{0x0d, 0x08, 0x20, 0x00, 0x20, 0x00})
+)
+
 // Opcodes of QuickJS's bytecode.
 const (
 	opUndefined       = 6
 	opDrop            = 14
 	opNip             = 15 // a b → b
 	opDup3            = 20
+	opRot3r           = 30 // a b c → c a b
 	opCallMethod      = 36
 	opThrow           = 48
 	opGetField        = 64
@@ -81,9 +88,12 @@ const (
 	opCatch           = 107 // pushes a handler; an exception replaces it and all above it, and jumps to its label
 	opNipCatch        = 110 // handler … a → a
 	opCheckObject     = 111
+	opForInStart      = 125
 	opForAwaitOfStart = 127
+	opIteratorClose   = 131
 	opIteratorCall    = 133
 	opAwait           = 138
+	opNop             = 184
 )
 
 // emitAsyncLoopStart replaces the loop's built-in handler, which cannot await. The new one awaits return(), ignores its

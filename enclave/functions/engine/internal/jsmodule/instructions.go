@@ -26,6 +26,7 @@ const (
 	fnParseAssignExpr      function = 1074 // js_parse_assign_expr2
 	fnEmitGoto             function = 1080 // emit_goto
 	fnEmitLabel            function = 1081 // emit_label
+	fnEmitU32              function = 1093 // emit_u32
 	fnEmitU8               function = 1112 // emit_u8
 	fnEmitSourceLocAt      function = 1113 // emit_source_loc_at
 )

@@ -63,7 +63,12 @@ const statements = {
 const generatorStatements = {
 	yield: 'FOR (const x of it()) log([1, yield 1]);',
 	'yield in the iterable': 'try { FOR (const x of (yield 1, it())); } finally { log("outer"); }',
-	'yield in the binding': 'try { for await (const { a = yield 1 } of it()); } finally { log("outer"); }',
+	'yield in the binding': 'try { FOR (const { a = yield 1 } of it()); } finally { log("outer"); }',
+	'first of several yields in the binding': 'FOR (const x of it()) FOR (const { a = yield 1, b: [c = yield 2] = [] } of it());',
+	'last of several yields in the binding': 'FOR (const { a = 0 && (yield 1), b: [c = yield 2] = [] } of it());',
+	'yield in the target': 'FOR (({})[yield 1] of it());',
+	'yield in the binding of for-in': 'FOR (const x of it()) for (var { a = yield 1, b = yield 2 } in (0 && (yield 3), { k: 1 }));',
+	'yield in the body of for-in': 'FOR (const x of it()) for (const { a = 0 && (yield 1) } in { k: 1 }) yield 2;',
 };
 
 // trace gives the log and the outcome, with the number of turns of the microtask queue that each entry took.
@@ -94,4 +99,15 @@ for (const [container, compile] of Object.entries(containers)) {
 			}
 		}
 	}
+}
+
+// The same in a synchronous generator, which is ended at its first yield, at its second, and so on.
+for (const [name, text] of Object.entries({ ...generatorStatements, delegation: 'FOR (const { a = yield* it() } of it());' })) {
+	const make = (0, eval)(`(function* (it, log) { ${text.replaceAll('FOR', 'for')} log("after"); })`);
+	each(`synchronous generator, ${name}`, (steps) => {
+		const entries = [], log = (entry) => { entries.push(entry); };
+		const g = make(() => syncSources['synchronous return'](log), log);
+		for (let i = 0; i < steps; i++) log(g.next().value);
+		return [g.return('closed'), entries];
+	}, [1, 2, 3]);
 }
