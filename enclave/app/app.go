@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,13 +15,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/admission"
 	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/startup"
 	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/client"
-	"github.com/claviger/claviger/policy"
 )
 
 // App is a running app. It is safe for concurrent use.
@@ -50,6 +51,7 @@ type App struct {
 	buildConstraint string
 	explainer       func() *admission.Explainer // available once Cluster and Policy are set
 	policyKeys      *workloadkeys.Keys
+	session         *workload.Session // asks about policyKeys
 	rotation        *stores.Rotation
 	letterKeys      atomic.Pointer[letterKeys]
 	keys            *appKeys
@@ -124,20 +126,18 @@ func (a *App) connect(ctx context.Context, file *clusterfile.File) error {
 
 // bindKeys chooses the constraint that the app's keys are bound to.
 func (a *App) bindKeys(ctx context.Context) (err error) {
-	quoted, err := a.cfg.program().AwaitQuote(ctx, a.TEE)
+	quoted, err := a.cfg.program().AwaitQuote(ctx, a.TEE, a.Cluster)
 	if err != nil {
 		return err
 	}
 	if err := a.cfg.bindToSigner(ctx, quoted); err != nil {
 		return err
 	}
-	a.buildConstraint, err = holder.Constraint(ctx, quoted)
-	if a.hasConfiguredPolicy() && errors.Is(err, policy.ErrUnknownKernel) {
-		// An SEV-SNP guest cannot identify its own build. So all its data belongs to the policy.
-		a.buildConstraint = a.cfg.Policy
-	} else if err != nil {
+	build, err := holder.Constraint(ctx, quoted, a.hasConfiguredPolicy())
+	if err != nil {
 		return err
 	}
+	a.buildConstraint = cmp.Or(build, a.cfg.Policy) // without a constraint of the build, all data belongs to the policy
 
 	if a.hasConfiguredPolicy() {
 		a.Policy = a.cfg.Policy
@@ -150,19 +150,36 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	}
 
 	a.policyKeys = workloadkeys.New(a.Cluster, a.Policy)
+	a.session = workload.NewSession(workload.Config{Cluster: a.policyKeys, Log: a.Log, AddHint: a.explainRefusal})
 	a.rotation = a.newRotation()
 	a.keys = a.newAppKeys()
-	if err := a.awaitException(ctx); err != nil {
-		return err
-	}
 	a.blobKeys, err = a.newBlobKeys()
 	if err != nil {
 		return err
 	}
-	if _, err := a.policyKeys.Refresh(ctx); err != nil {
+	if err := a.cfg.program().AwaitCluster(ctx, a.place.Cluster, a.askForVersions); err != nil {
 		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.explainRefusal(ctx, err))
 	}
 	return nil
+}
+
+// askForVersions is the first question of the app's Session. It fails if the app needs an exception of the operators. Other refusals
+// are left to the first call that needs a key, which knows what the app has asked for.
+func (a *App) askForVersions(ctx context.Context) error {
+	askCtx, cancel := workload.EndIfClosed(ctx)
+	defer cancel()
+	if a.isHandedOver() { // the app also needs the keys of its build
+		_, err := a.keys.buildKeys.keys.List(askCtx, workloadkeys.Program, a.keyName(usedKeyPrefix))
+		if holder.NeedsException(err) {
+			return holder.ExplainWeakConstraint(err, "Config.Policy", a.buildConstraint)
+		}
+	}
+	err := a.session.Connect(askCtx, a.policyKeys.Ask)
+	if err == nil || holder.NeedsException(err) || ctx.Err() != nil {
+		return holder.ExplainWeakConstraint(err, "Config.Policy", a.Policy)
+	}
+	_, err = a.policyKeys.Refresh(ctx)
+	return err
 }
 
 // hasConfiguredPolicy reports whether the app's own code says who gets its keys, in Config.Policy or with SealToSigner. Otherwise
@@ -182,6 +199,9 @@ func (a *App) close() error {
 	}
 	if a.blobKeys != nil { // first, because its requests use the key records
 		a.blobKeys.ring.Close()
+	}
+	if a.session != nil {
+		a.session.Close()
 	}
 	var errs []error
 	if a.keys != nil {

@@ -10,10 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/register"
-	"github.com/claviger/claviger/internal/workload/admission"
-	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/stores"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -75,21 +72,6 @@ func (a *App) findDataOwner(ctx context.Context) (string, error) {
 	stores.WarnWithoutPolicy(a.Log, a.buildConstraint, HeirRegister+a.cfg.Name, a.cfg.Name,
 		"restart this build, and follow the instructions in its log. Then set Config.Policy in the next build")
 	return a.buildConstraint, nil
-}
-
-// awaitException waits while the cluster refuses the build's own constraint as weak, if the app may have data under it.
-func (a *App) awaitException(ctx context.Context) error {
-	usesBuild := !a.hasConfiguredPolicy() || a.isHandedOver()
-	if !usesBuild || !admission.IsWeak(a.buildConstraint) {
-		return nil
-	}
-	return a.cfg.program().AwaitException(ctx, a.place.Cluster, func(ctx context.Context) error {
-		_, err := a.keys.buildKeys.keys.List(ctx, workloadkeys.Program, a.keyName(usedKeyPrefix))
-		if holder.IsWeakConstraint(err) {
-			return holder.ExplainWeakConstraint(err, "Config.Policy", a.buildConstraint)
-		}
-		return a.explainRefusal(ctx, err)
-	})
 }
 
 // handoverDir is the directory in which a handover makes the copy of a map.

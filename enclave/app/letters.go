@@ -103,10 +103,11 @@ func (keys letterKeys) listIdentities(ctx context.Context, refresh bool) (list [
 // letterKeyTimeout limits one attempt to fetch new versions of the key.
 const letterKeyTimeout = 10 * time.Second
 
-// letterKeyFollower returns a callback for workloadkeys.Watch. The callback updates the letter keys after a rotation.
-func (a *App) letterKeyFollower(ctx context.Context) func(workloadkeys.Span) {
+// letterKeyFollower returns a callback for Session.Follow. The callback updates the letter keys after a rotation.
+func (a *App) letterKeyFollower(ctx context.Context) func() {
 	var lastWarned workloadkeys.Span // limits the warnings to one for each change of the versions
-	return func(live workloadkeys.Span) {
+	return func() {
+		live := a.policyKeys.Live()
 		keys := a.letterKeys.Load()
 		if keys == nil {
 			return

@@ -5,20 +5,19 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/internal/readiness"
-	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/workload/outage"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // publicReasons explain why an instance is not ready, indexed by the part that has failed. Unauthenticated clients can read them, so they
 // contain no addresses. The details are in the log.
 var publicReasons = map[string]string{
-	readiness.PartCluster:  "the key cluster does not confirm this instance's writes",
-	readiness.PartQuorum:   "too few nodes of the key cluster are reachable",
-	readiness.PartRepair:   "the key cluster was restored, and waits for the approvers to repair the app's policy",
-	readiness.PartDatabase: "this instance cannot read or write the app's database",
-	readiness.PartDisk:     "this instance cannot write to its disk",
+	readiness.PartCluster:   "the key cluster does not confirm this instance's writes",
+	readiness.PartQuorum:    "too few nodes of the key cluster are reachable",
+	readiness.PartAdmission: "the key cluster refuses this instance's build or machine",
+	readiness.PartRepair:    "the key cluster was restored, and waits for the approvers to repair the app's policy",
+	readiness.PartDatabase:  "this instance cannot read or write the app's database",
+	readiness.PartDisk:      "this instance cannot write to its disk",
 }
 
 // Ready returns nil, or the reason why this instance cannot serve now. An instance that cannot write is not ready. If the app accepts
@@ -48,15 +47,19 @@ func (a *App) watchReadiness(ctx context.Context) {
 	})
 }
 
-// checkBlobs reports an outage only in an app that seals. One that only unseals can go on with the keys that it has.
-func (a *App) checkBlobs() *readiness.Lack {
-	if a.blobKeys == nil {
+// checkCluster reports a refusal in any app, but an outage only in one that writes maps or seals. One that only unseals can go on
+// with the keys that it has.
+func (a *App) checkCluster() *readiness.Lack {
+	if a.session == nil {
 		return nil
 	}
-	err := a.blobKeys.ring.Ready()
-	stopsSealing := a.blobKeys.hasSealed.Load() && a.hasApprovers() && !errors.Is(err, workloadkeys.ErrUnconfirmed)
-	if stopsSealing || refusal.KindOf(err).IsVerdict() {
-		return outage.OfCluster(err)
+	sealsUnderPolicy := a.blobKeys.hasSealed.Load() && a.hasApprovers()
+	needsCluster := sealsUnderPolicy || (a.maps.isInUse() && !a.cfg.NoFreshnessUnsafe)
+	if needsCluster {
+		a.session.StartPolling()
+	}
+	if now := a.session.Current(); needsCluster || now.Verdict != nil {
+		return outage.OfStanding(now)
 	}
 	return nil
 }
@@ -64,16 +67,11 @@ func (a *App) checkBlobs() *readiness.Lack {
 // checkWrites returns the readiness failure that would make a write fail now, such as a full disk. It returns nil if writes work, and for an
 // app without a database, maps and blobs, which writes nothing.
 func (a *App) checkWrites(ctx context.Context) *readiness.Lack {
-	if failure := a.checkBlobs(); failure != nil {
+	if failure := a.checkCluster(); failure != nil {
 		return failure
 	}
 	if !a.maps.isInUse() {
 		return nil
-	}
-	if !a.cfg.NoFreshnessUnsafe {
-		if failure := outage.Cluster(ctx, a.policyKeys, a.cfg.Name+"/ready"); failure != nil {
-			return failure
-		}
 	}
 	if a.maps.database() == nil {
 		return outage.Disk(a.dataDir)

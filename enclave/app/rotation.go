@@ -31,7 +31,7 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	if workloadkeys.Rotates(a.policyKeys) {
-		all.Go(func() { workloadkeys.Watch(ctx, a.policyKeys, a.letterKeyFollower(ctx)) })
+		all.Go(func() { a.session.Follow(ctx, a.letterKeyFollower(ctx)) })
 		all.Go(func() {
 			if a.awaitFirstMap(ctx) {
 				a.rotation.Run(ctx)

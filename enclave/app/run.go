@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/internal/logqueue"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/startup"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // Main runs an app until the process is asked to end. The process then exits with code 0. After an error, Main logs the reason and exits
@@ -91,7 +91,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 
 	err = a.startAndServe(running)
-	if ctx.Err() != nil && errors.Is(err, workloadkeys.ErrDisabled) {
+	if ctx.Err() != nil && holder.IsCurable(err) {
 		err = nil // asked to end while it waited for the approvers
 	}
 	if stopped, ok := errors.AsType[*mapStoppedError](context.Cause(running)); ok {

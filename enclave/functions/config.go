@@ -69,6 +69,9 @@ type Config struct {
 	// error's text. It is for a time in which the cluster is known to confirm no write. The request waits for the answer, so that
 	// must come within seconds. Default: never paused.
 	Paused func() error
+	// FollowKeys calls react at once, and again whenever it has refreshed the live versions of Keys, until ctx ends. It is for a
+	// process that already polls its cluster. Default: the Host polls Keys itself.
+	FollowKeys func(ctx context.Context, react func())
 	// Owners are the Ed25519 public keys whose deployments are accepted. If it is empty, nobody can deploy, unless OpenToAnyOwner
 	// is set. The list only decides who may use this machine. The isolation of projects does not depend on it, and existing
 	// projects keep running when their owner is removed from it.

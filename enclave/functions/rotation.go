@@ -6,8 +6,10 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // tableHolder is the name under which approvers see a Table's projects in the cluster's list of key consumers (holders). One
@@ -108,9 +110,23 @@ func (h *Host) watchKeys() {
 		}
 	}
 	follow(context.Background(), h.local.Keys.Live()) // this must happen before the first catalog entry is read
+	followKeys := h.cfg.FollowKeys
+	if followKeys == nil {
+		followKeys = h.pollKeys
+	}
 	h.pool.Worker.Go(func(ctx context.Context) {
-		workloadkeys.Watch(ctx, h.local.Keys, func(live workloadkeys.Span) { follow(ctx, live) })
+		followKeys(ctx, func() { follow(ctx, h.local.Keys.Live()) })
 	})
+}
+
+// pollKeys is the default of Config.FollowKeys.
+func (h *Host) pollKeys(ctx context.Context, react func()) {
+	session := workload.NewSession(workload.Config{Cluster: workload.PollFunc(func(ctx context.Context) (api.HoldReply, error) {
+		_, err := h.local.Keys.Refresh(ctx)
+		return api.HoldReply{}, err
+	})})
+	defer session.Close()
+	session.Follow(ctx, react)
 }
 
 // updateInvocationKeys fetches the live versions of the invocation key, and updates the catalog's file of old keys.

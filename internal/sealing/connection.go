@@ -11,13 +11,14 @@ import (
 
 	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/blobs"
 	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/client"
 )
 
-// ConnectionConfig describes a process's connection to its cluster. The last three fields are optional.
+// ConnectionConfig describes a process's connection to its cluster. The last two fields are optional.
 type ConnectionConfig struct {
 	Place   *platform.Place
 	Cluster *client.Client
@@ -32,19 +33,23 @@ type ConnectionConfig struct {
 	Offline time.Duration
 	// SealOffline is how long after that answer new blobs are still sealed. Zero means that sealing needs the cluster.
 	SealOffline time.Duration
-	// LogsOutages says that the process logs outages and refusals itself, so that each name need not repeat them.
-	LogsOutages bool
 }
 
 // Connection is what all names of one process share. A Go program has one name, and the agent has one for each that its programs use.
 type Connection struct {
 	ConnectionConfig
+	// PolicyKeys are the keys of Policy, and Session asks about them for all names.
+	PolicyKeys *workloadkeys.Keys
+	Session    *workload.Session
+
 	tokenTurn chan struct{} // holds a value while a token is being made
 }
 
-// NewConnection sends no request. The caller still owns the place and the client.
+// NewConnection sends no request. The caller still owns the place and the client, and closes the Session.
 func NewConnection(cfg ConnectionConfig) *Connection {
-	return &Connection{ConnectionConfig: cfg, tokenTurn: make(chan struct{}, 1)}
+	keys := workloadkeys.New(cfg.Cluster, cfg.Policy)
+	session := workload.NewSession(workload.Config{Cluster: keys, Log: cfg.Log, AddHint: cfg.AddHint, SealOffline: cfg.SealOffline})
+	return &Connection{ConnectionConfig: cfg, PolicyKeys: keys, Session: session, tokenTurn: make(chan struct{}, 1)}
 }
 
 // CheckName returns an error that matches ErrConfig, unless name is valid for Connection.Keys.
@@ -61,19 +66,17 @@ func (c *Connection) Keys(name string) (_ *Keys, err error) {
 		return nil, err
 	}
 	k := &Keys{
-		name: name, conn: c, policyKeys: workloadkeys.New(c.Cluster, c.Policy),
+		name: name, conn: c, policyKeys: c.PolicyKeys,
 		positions: &positions{}, updates: &keyedlock.Set[string]{},
 	}
 	k.ring, err = blobs.New(blobs.Config{
-		Cluster:          c.Cluster,
-		Keys:             k.policyKeys,
-		Name:             k.blobKeyName(),
-		Log:              c.Log,
-		Offline:          c.Offline,
-		SealOffline:      c.SealOffline,
-		OwnerLogsOutages: c.LogsOutages,
-		AddHint:          c.AddHint,
-		RecordHold:       recordHold,
+		Cluster:    c.Cluster,
+		Keys:       k.policyKeys,
+		Name:       k.blobKeyName(),
+		Log:        c.Log,
+		Offline:    c.Offline,
+		Session:    c.Session,
+		RecordHold: recordHold,
 	})
 	if err != nil {
 		return nil, err
@@ -91,7 +94,10 @@ func (c *Connection) OwningKeys(name string) (*Keys, error) {
 	return k, nil
 }
 
-func (c *Connection) close() error { return errors.Join(c.Cluster.Close(), c.Place.Close()) }
+func (c *Connection) close() error {
+	c.Session.Close()
+	return errors.Join(c.Cluster.Close(), c.Place.Close())
+}
 
 // CheckSealOffline returns an error unless sealing may continue for that long, while keys stay in memory for offline or by default.
 func CheckSealOffline(d, offline time.Duration) error {

@@ -82,7 +82,7 @@ func (k *Keys) Writer(ctx context.Context, dst io.Writer, additionalData []byte)
 		return nil, err
 	}
 	w, err := k.ring.Sealer().Writer(ctx, dst, additionalData)
-	return w, k.conn.explainError(ctx, err)
+	return k.conn.explainWriter(ctx, w, err)
 }
 
 // Reader implements claviger.Keys.Reader.
@@ -94,7 +94,7 @@ func (k *Keys) Reader(ctx context.Context, src io.Reader, additionalData []byte)
 		return nil, err
 	}
 	r, err := k.ring.Sealer().Reader(ctx, src, additionalData)
-	return r, k.conn.explainError(ctx, err)
+	return k.conn.explainReader(ctx, r, err)
 }
 
 // Outdated implements claviger.Keys.Outdated.
@@ -177,25 +177,12 @@ func (k *Keys) numberedKey(ctx context.Context, name, purpose string, version ui
 	case version == 0:
 		return secret.Key{}, fmt.Errorf("%w: key versions start at 1", ErrConfig)
 	}
-	key, err := k.fetchNumberedKey(ctx, k.rawKeyName(name), purpose, version)
+	key, err := k.policyKeys.NumberedKey(ctx, k.rawKeyName(name), purpose, version)
 	if err != nil {
 		err = fmt.Errorf("version %d of the key %s: %w", version, name, k.ring.CheckRefusal(ctx, err))
 		return secret.Key{}, k.conn.explainError(ctx, err)
 	}
 	return key, nil
-}
-
-func (k *Keys) fetchNumberedKey(ctx context.Context, name, purpose string, counter uint64) (secret.Key, error) {
-	keyState, err := k.policyKeys.Name(ctx, name)
-	if err != nil {
-		return secret.Key{}, err
-	}
-	var withoutRecord workloadkeys.Workload
-	version, err := withoutRecord.SelectNumbered(ctx, keyState, counter)
-	if err != nil {
-		return secret.Key{}, err
-	}
-	return keyState.Key(ctx, purpose, version)
 }
 
 // recordHold protects the key versions of the program's blobs from retirement.

@@ -9,16 +9,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
 
 const (
-	// pollInterval is the time between two polls. Together with a node's delay, it lets a revocation arrive within 5 seconds.
-	pollInterval = 4850 * time.Millisecond
 	// callTimeout limits a call to the cluster that the agent will repeat by itself.
 	callTimeout = 5 * time.Second
 
@@ -54,6 +52,9 @@ type Cluster interface {
 // Config configures an Agent.
 type Config struct {
 	Cluster Cluster
+	// Session asks the cluster for the whole process. Its answers must update Cluster.Live, and the caller closes it. If it is nil,
+	// the agent has its own, which calls Cluster.Poll.
+	Session *workload.Session
 	// Client is for endpoints that make other calls through Agent.Ask. It is nil if Cluster is a fake.
 	Client *client.Client
 	// Policy is the constraint that keys, secrets and certificates belong to.
@@ -71,48 +72,37 @@ type Config struct {
 type Agent struct {
 	Config
 
-	mu         sync.Mutex // serializes changes of admission
-	admission  atomic.Pointer[admission]
-	newestSeen sync.Map // secret name -> the newest secretVersion that was read; it outlives the cache
+	cache       atomic.Pointer[cache]
+	newestSeen  sync.Map // secret name -> the newest secretVersion that was read; it outlives the cache
+	refreshedAt atomic.Pointer[time.Time]
+	ownsSession bool
 
-	outage     atomic.Pointer[outage]        // nil while the cluster answers the polls
-	answeredAt atomic.Pointer[time.Time]     // the start of the last poll before any outage
-	lastPoll   atomic.Pointer[api.HoldReply] // points to a zero reply after a failed poll
-}
-
-// outage describes a series of consecutive polls that the cluster has not answered, or has refused because the policy is closed.
-type outage struct {
-	since time.Time
-	err   error // of the last poll
-}
-
-// admission is the cluster's latest decision on whether this build is allowed. A value is immutable; the agent replaces it
-// as a whole.
-type admission struct {
-	until time.Time // when the admission expires
-	err   error     // why the agent serves nothing; if it is set, cache is nil
-	cache *cache
+	// These belong to observe.
+	seen     *workload.Standing
+	seenLive workloadkeys.Span
+	stopped  error // why the agent was not serving at that time
 }
 
 // New polls the cluster, and returns an Agent if the cluster allows this build.
 func New(ctx context.Context, cfg Config) (*Agent, error) {
-	pollStart := time.Now() // the admission counts from here, because the host can delay the reply
-	reply, err := cfg.Cluster.Poll(ctx)
-	if err == nil && time.Since(pollStart) > callTimeout {
-		// A guest can wait long for its cluster to boot. Poll again, so that it does not start with an expired admission.
-		pollStart = time.Now()
-		reply, err = cfg.Cluster.Poll(ctx)
+	a := &Agent{Config: cfg, ownsSession: cfg.Session == nil}
+	if a.ownsSession {
+		a.Session = workload.NewSession(workload.Config{Cluster: workload.PollFunc(cfg.Cluster.Poll), Log: cfg.Log})
+	}
+	err := a.Session.Connect(ctx, cfg.Cluster.Poll)
+	if err == nil && time.Since(a.Session.Current().AnsweredAt) > callTimeout {
+		// A guest can wait long for its cluster to boot. Poll again, so that it does not start with an expired answer.
+		err = a.Session.Connect(ctx, cfg.Cluster.Poll)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if cfg.Audit != nil {
-		cfg.Cluster = auditedCluster{Cluster: cfg.Cluster, file: cfg.Audit}
+		a.Cluster = auditedCluster{Cluster: cfg.Cluster, file: cfg.Audit}
 	}
-	a := &Agent{Config: cfg}
-	a.lastPoll.Store(&reply)
-	a.answeredAt.Store(&pollStart)
-	a.admission.Store(&admission{until: pollStart.Add(cfg.Offline), cache: newCache()})
+	a.cache.Store(newCache())
+	a.seen = a.Session.Current()
+	a.Session.Observe(a.observe) // for as long as the Session lives
 	return a, nil
 }
 
@@ -125,25 +115,57 @@ func (a *Agent) Status() error {
 // LimitWait returns a context for a call that may need the cluster. It ends MaxOutageWait after the last poll that was answered. So no
 // call waits beyond that time of an outage, and later ones fail at once, with the cause.
 func (a *Agent) LimitWait(ctx context.Context) (context.Context, context.CancelFunc) {
-	left := MaxOutageWait - time.Since(*a.answeredAt.Load())
-	if o := a.outage.Load(); o != nil {
-		return context.WithTimeoutCause(ctx, left, o.err)
+	now := a.Session.Current()
+	if err := outageOf(now); err != nil {
+		return context.WithTimeoutCause(ctx, MaxOutageWait-time.Since(now.AnsweredAt), err)
 	}
-	return context.WithTimeout(ctx, max(left, callTimeout)) // the last poll is old if the VM was paused
+	return context.WithTimeout(ctx, max(MaxOutageWait-time.Since(now.AskedAt), callTimeout)) // the last poll is old if the VM was paused
+}
+
+// outageOf returns an error if the cluster has not answered the last question, or has refused it because the policy is closed.
+func outageOf(now *workload.Standing) error {
+	if err := classifyError(now.Err); errors.Is(err, ErrAway) || now.IsClosed() {
+		return err
+	}
+	return nil
 }
 
 // currentCache returns the cache, or the reason why the agent is not serving.
 func (a *Agent) currentCache() (*cache, error) {
-	current := a.admission.Load()
-	if current.err == nil && time.Until(current.until) <= 0 {
-		return nil, fmt.Errorf("%w: it has not answered for %s", ErrAway, a.Offline)
+	if err := a.reasonToStop(a.Session.Current()); err != nil {
+		return nil, err
 	}
-	return current.cache, current.err
+	return a.cache.Load(), nil
+}
+
+func (a *Agent) reasonToStop(now *workload.Standing) error {
+	if now.Verdict != nil {
+		return classifyError(now.Verdict)
+	}
+	if time.Since(now.AnsweredAt) >= a.Offline {
+		return fmt.Errorf("%w: it has not answered for %s", ErrAway, a.Offline)
+	}
+	return nil
+}
+
+// AwaitWriting returns nil when Versions may choose the version of new ciphertext, by the same rule as sealing. See
+// workload.Session.ForWriting for t.
+func (a *Agent) AwaitWriting(ctx context.Context, t time.Time) error {
+	if err := a.Status(); err != nil {
+		return err
+	}
+	if now := a.Session.Current(); a.Session.MayWrite(now, t) { // saves the timer
+		return nil
+	}
+	ctx, cancel := a.LimitWait(ctx)
+	defer cancel()
+	_, err := a.Session.ForWriting(ctx, t)
+	return classifyError(err)
 }
 
 // Ask makes one call to the cluster, with a timeout. Its error matches one of this package's errors. A policy can refuse
-// a single key, so a refused call alone does not empty the cache. Ask then polls the cluster, and empties the cache only
-// if the poll is refused too.
+// a single key, so a refused call alone does not empty the cache. Ask then asks about the build, and empties the cache
+// only if that is refused too.
 func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
 	return a.askWithin(ctx, callTimeout, call)
 }
@@ -151,28 +173,16 @@ func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error
 func (a *Agent) askWithin(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
 	err := callWithTimeout(ctx, limit, call)
 	if errors.Is(err, ErrRefused) {
-		if _, pollErr := a.pollCluster(context.WithoutCancel(ctx)); errors.Is(pollErr, ErrRefused) {
-			a.stopServing(err)
-		}
+		askCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+		defer cancel()
+		_ = a.Session.CheckRefusal(askCtx, err) // observe acts on a verdict
 	}
 	return err
 }
 
-func (a *Agent) pollCluster(ctx context.Context) (api.HoldReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	before := a.Cluster.Live()
-	reply, err := a.Cluster.Poll(ctx)
-	if err != nil {
-		return api.HoldReply{}, classifyError(err)
-	}
-	a.noticeLostVersions(before, a.Cluster.Live())
-	return reply, nil
-}
-
 // Changes returns the change tags of the last poll. A tag changes whenever the content that it stands for changes. The tags
 // are empty if the poll failed.
-func (a *Agent) Changes() api.Changes { return a.lastPoll.Load().Changes }
+func (a *Agent) Changes() api.Changes { return a.Session.Current().Changes }
 
 // MustRead reports whether content must be read again. It compares the content's change tag from before the last read with its
 // current tag. If either tag is missing, it reports whether rereadAt has been reached.
@@ -189,94 +199,46 @@ func callWithTimeout(ctx context.Context, limit time.Duration, call func(context
 	return classifyError(call(ctx))
 }
 
-// stopServing drops the cache. The agent fails all requests with the given reason, until the cluster allows this build again.
-func (a *Agent) stopServing(reason error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	before := a.admission.Swap(&admission{err: reason})
-	// Log only a change: the agent was serving until now, or the reason has switched between a refusal and an outage.
-	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(reason, ErrRefused) {
-		message := "the agent has stopped serving and cleared its cache"
-		if !errors.Is(reason, ErrRefused) { // unsealing has its own limit
-			message = "the agent has cleared its cache, and has stopped serving Vault's API"
-		}
-		a.Log.Error(message, "error", reason)
+// observe brings the cache up to date with the result of a question.
+func (a *Agent) observe(now *workload.Standing) {
+	before := a.seen
+	a.seen = now
+	reason := a.reasonToStop(now)
+	if reason != nil || now.AskedAt.Sub(before.AnsweredAt) >= a.Offline {
+		a.cache.Store(newCache())
 	}
-}
-
-// extendAdmission records a successful poll. The argument previous is the admission that was in force when the poll
-// started. The new admission counts from the start of the poll, because the host can delay the reply.
-func (a *Agent) extendAdmission(previous *admission, pollStart time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.admission.Load() != previous { // a refusal arrived during the poll
+	a.logStop(reason)
+	if now.Err != nil {
 		return
 	}
-	next := &admission{until: pollStart.Add(a.Offline), cache: previous.cache}
-	if previous.err != nil || pollStart.After(previous.until) {
-		next.cache = newCache()
-		a.Log.Info("the cluster allows this guest again")
-	}
-	a.admission.Store(next)
-}
 
-// watchCluster polls the cluster until ctx ends, to track whether this build is allowed and which key versions exist.
-func (a *Agent) watchCluster(ctx context.Context) {
-	ticks := time.NewTicker(pollInterval)
-	defer ticks.Stop()
-	wasFailing := false
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks.C:
-		}
-
-		err := a.checkAdmission(ctx)
-		current := a.admission.Load()
-		switch {
-		case ctx.Err() != nil, current.err != nil:
-			// The agent is shutting down, or stopServing has already logged the reason.
-		case err != nil && time.Until(current.until) <= 0:
-			a.stopServing(a.Status()) // the admission has expired, and Status returns the error for that
-		case err != nil && !wasFailing:
-			a.Log.Warn("the cluster does not answer, and the agent serves from its cache", "for", time.Until(current.until).Round(time.Second), "error", err)
-		case err == nil && wasFailing:
-			a.Log.Info("the cluster answers again")
-		}
-		wasFailing = err != nil
-
-		if c, _ := a.currentCache(); c != nil {
-			c.removeExpired(a.Offline)
-		}
-	}
-}
-
-// checkAdmission polls the cluster once, and updates the cache, the outage and the admission with the result.
-func (a *Agent) checkAdmission(ctx context.Context) error {
-	before := a.admission.Load()
-	pollStart := time.Now()
-	reply, err := a.pollCluster(ctx)
-	a.lastPoll.Store(&reply)
-	if tag := reply.Changes.Secrets; tag != "" && before.cache != nil {
-		before.cache.applyTag(tag, pollStart)
-	}
-
-	earlier := a.outage.Load()
+	c := a.cache.Load()
+	live := a.Cluster.Live()
 	switch {
-	case !errors.Is(err, ErrAway) && refusal.RepairOf(err) != refusal.Reopening:
-		a.answeredAt.Store(&pollStart)
-		a.outage.Store(nil)
-	case earlier == nil:
-		a.outage.Store(&outage{since: pollStart, err: err})
-	default:
-		a.outage.Store(&outage{since: earlier.since, err: err})
+	case live.Newest < a.seenLive.Newest || live.Oldest < a.seenLive.Oldest: // so any cached reply may be wrong
+		a.Log.Error("a recovery has lost a rotation or a retirement: the approvers must sign it again", "newest", live.Newest, "was", a.seenLive.Newest)
+		c.clear()
+	case now.Epoch != before.Epoch: // the versions can look the same as before a restore, and yet have other keys
+		c.keepOnlySecrets()
 	}
+	a.seenLive = live
+	if tag := now.Changes.Secrets; tag != "" && now.PolledAt.After(before.PolledAt) {
+		c.applyTag(tag, now.PolledAt)
+	}
+	if now.Changes.Secrets == "" || now.PolledAt.After(before.PolledAt) {
+		c.removeExpired(a.Offline)
+	}
+}
 
-	if err == nil {
-		a.extendAdmission(before, pollStart)
-	} else if errors.Is(err, ErrRefused) {
-		a.stopServing(err)
+// logStop logs only a change: the agent was serving until now, or the reason has switched between a refusal and an outage.
+func (a *Agent) logStop(reason error) {
+	before := a.stopped
+	a.stopped = reason
+	switch {
+	case reason == nil, before != nil && errors.Is(before, ErrRefused) == errors.Is(reason, ErrRefused):
+	case errors.Is(reason, ErrRefused):
+		a.Log.Error("the agent has stopped serving and cleared its cache")
+	default: // unsealing has its own limit
+		a.Log.Error("the agent has cleared its cache, and has stopped serving Vault's API", "error", reason)
 	}
-	return err
 }

@@ -21,7 +21,7 @@ const (
 
 // cacheKey identifies a cached reply of the cluster.
 type cacheKey struct {
-	kind    string // "secret", "list", "policy", "hold", "pin", "live", or the purpose of a key
+	kind    string // "secret", "list", "policy", "hold", "pin", or the purpose of a key
 	name    string
 	version uint64
 	strict  bool // a stale entry must not be used, even during an outage
@@ -113,6 +113,16 @@ func (c *cache) clear() {
 	c.size = 0
 }
 
+func (c *cache) keepOnlySecrets() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key := range c.entries {
+		if key.kind != "secret" {
+			c.remove(key)
+		}
+	}
+}
+
 // removeExpired removes the entries that have been stale for at least maxStale.
 func (c *cache) removeExpired(maxStale time.Duration) {
 	c.mu.Lock()
@@ -142,13 +152,14 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 	// MaxOutageWait.
 	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
 	timeout := MaxOutageWait
-	if o := a.outage.Load(); o != nil {
-		if canUseStale && errors.Is(o.err, ErrAway) {
+	now := a.Session.Current()
+	if outage := outageOf(now); outage != nil {
+		if canUseStale && errors.Is(outage, ErrAway) {
 			return old.value.(V), nil
 		}
-		timeout -= time.Since(o.since)
+		timeout -= time.Since(now.FailingSince)
 		if timeout <= 0 {
-			return none, o.err
+			return none, outage
 		}
 	}
 

@@ -29,9 +29,13 @@ type Door interface {
 
 // Run opens the endpoints, calls ready, and serves until ctx ends or an endpoint fails.
 func (a *Agent) Run(ctx context.Context, doors []Door, ready func() error) error {
+	a.Session.StartPolling()
+	if a.ownsSession {
+		defer a.Session.Close()
+	}
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		a.watchCluster(running)
+		<-running.Done() // an agent without endpoints runs too
 		return nil
 	})
 	group.Go(func() error {

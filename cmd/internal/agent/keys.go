@@ -87,27 +87,27 @@ func (a *Agent) MayRead(ctx context.Context, name string, version uint64) (bool,
 }
 
 // Refresh asks the cluster for the newest key version. Call it for data with a version beyond those of Versions, because
-// another guest may have seen a rotation first. The agent sends at most ten such requests per second, so the result can be
-// 100 ms old.
+// another guest may have seen a rotation first. See RefreshTime.
 func (a *Agent) Refresh(ctx context.Context) error {
-	_, err := getOrFetch(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (workloadkeys.Span, int, error) {
-		before := a.Cluster.Live()
-		live, err := a.Cluster.Refresh(ctx)
-		if err == nil {
-			a.noticeLostVersions(before, live)
-		}
-		return live, 0, err
-	})
-	return err
+	t := a.RefreshTime()
+	ctx, cancel := a.LimitWait(ctx)
+	defer cancel()
+	now, err := a.Session.AnswerSince(ctx, t)
+	if err != nil {
+		return classifyError(err)
+	}
+	return classifyError(now.Err)
 }
 
-// noticeLostVersions empties the cache if the live versions have decreased. That means that a recovery has lost log entries,
-// so any cached reply may be wrong.
-func (a *Agent) noticeLostVersions(before, live workloadkeys.Span) {
-	if c, _ := a.currentCache(); c != nil && (live.Newest < before.Newest || live.Oldest < before.Oldest) {
-		a.Log.Error("a recovery has lost a rotation or a retirement: the approvers must sign it again", "newest", live.Newest, "was", before.Newest)
-		c.clear()
+// RefreshTime returns the time after which a question must have begun, for a caller that suspects a rotation. That is now, except
+// that callers within 100 ms get the same time, and so share one question.
+func (a *Agent) RefreshTime() time.Time {
+	now := time.Now()
+	if last := a.refreshedAt.Load(); last != nil && now.Sub(*last) < 100*time.Millisecond {
+		return *last
 	}
+	a.refreshedAt.Store(&now)
+	return now
 }
 
 // Keep records that a key's data no longer uses any version below the given one. The approvers can then retire those versions.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -53,7 +54,7 @@ func (a *Agent) cachedSecret(ctx context.Context, name string, minVersion uint64
 	}
 	key := cacheKey{kind: "secret", name: name}
 	s, err := getOrFetch(ctx, a, key, secretTTL, func(ctx context.Context) (_ taggedSecret, size int, err error) {
-		poll := a.lastPoll.Load()
+		poll := a.Session.Current()
 		s, unchanged := a.findUnchanged(ctx, key, poll)
 		s.tag = poll.Changes.Secrets
 		if !unchanged || s.Version < minVersion {
@@ -72,7 +73,7 @@ func (a *Agent) cachedSecret(ctx context.Context, name string, minVersion uint64
 // findUnchanged returns the cached secret. It sets ok if the change tag has changed, but only because of other secrets,
 // so that this secret need not be read again. It checks that with a list of the secrets, which is cheaper than a read,
 // because a read counts as a key release.
-func (a *Agent) findUnchanged(ctx context.Context, key cacheKey, poll *api.HoldReply) (s taggedSecret, ok bool) {
+func (a *Agent) findUnchanged(ctx context.Context, key cacheKey, poll *workload.Standing) (s taggedSecret, ok bool) {
 	if c, _ := a.currentCache(); c != nil {
 		if e := c.get(key); e != nil {
 			s, ok = e.value.(taggedSecret)

@@ -4,62 +4,60 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/readiness"
+	"github.com/claviger/claviger/internal/workload"
+	"github.com/claviger/claviger/kds/api"
 )
 
-// The periodic check would notice the reopening only seconds later, and until then advise the repair that has just been made.
+// fakeCluster gives every question the same result.
+type fakeCluster struct {
+	err      atomic.Pointer[error]
+	requests atomic.Int64
+}
+
+func (c *fakeCluster) newService(t *testing.T) *Service {
+	c.err.Store(new(error))
+	session := workload.NewSession(workload.Config{Cluster: workload.PollFunc(func(context.Context) (api.HoldReply, error) {
+		c.requests.Add(1)
+		return api.HoldReply{}, *c.err.Load()
+	})})
+	t.Cleanup(session.Close)
+	return &Service{session: session}
+}
+
+// The poll would notice the reopening only seconds later, and until then advise the repair that has just been made.
 func TestCallNoticesTheReopeningAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var closure policyClosure
-		var answer *readiness.Lack
-		requests := 0
-		ask := func(context.Context) *readiness.Lack {
-			requests++
-			return answer
-		}
-		want := func(when string, wantErr error, wantRequests int) {
+		var cluster fakeCluster
+		s := cluster.newService(t)
+		want := func(when string, wantErr error, wantRequests int64) {
 			t.Helper()
-			if err := closure.check(ask); !errors.Is(err, wantErr) || requests != wantRequests {
-				t.Errorf("%s: got %v after %d requests, want %v after %d", when, err, requests, wantErr, wantRequests)
+			if err := s.checkPolicyOpen(); !errors.Is(err, wantErr) || cluster.requests.Load() != wantRequests {
+				t.Errorf("%s: got %v after %d requests, want %v after %d", when, err, cluster.requests.Load(), wantErr, wantRequests)
 			}
 		}
 		want("while open", nil, 0)
 
-		closure.isClosed.Store(true)
-		answer = &readiness.Lack{Part: readiness.PartRepair}
+		cluster.err.Store(new(error(api.NewProblem(api.CodeClosed, ""))))
+		if _, err := s.session.Since(t.Context(), time.Now()); err != nil {
+			t.Fatal(err)
+		}
 		began := time.Now()
-		want("while closed", errPolicyClosed, 1)
-		answer = &readiness.Lack{Part: readiness.PartQuorum}
-		want("without an answer", errPolicyClosed, 2)
-		if took := time.Since(began); took != reopeningInterval {
-			t.Errorf("two requests took %v, want %v", took, reopeningInterval)
+		var calls sync.WaitGroup
+		for range 10 {
+			calls.Go(func() { want("ten calls while closed", errPolicyClosed, 2) })
+		}
+		calls.Wait()
+		if took := time.Since(began); took != 200*time.Millisecond {
+			t.Errorf("the second request followed the first after %v, want 200ms", took)
 		}
 
-		answer = nil
+		cluster.err.Store(new(error))
 		want("after the reopening", nil, 3)
 		want("from then on", nil, 3)
 	})
-}
-
-// A caller that has waited for another one's request uses its answer, if the request has begun after the caller arrived.
-func TestCallsShareARequestAboutAClosedPolicy(t *testing.T) {
-	closure := policyClosure{askedAt: time.Now().Add(time.Hour)}
-	closure.isClosed.Store(true)
-	var calls sync.WaitGroup
-	for range 10 {
-		calls.Go(func() {
-			err := closure.check(func(context.Context) *readiness.Lack {
-				t.Error("the cluster was asked again")
-				return nil
-			})
-			if !errors.Is(err, errPolicyClosed) {
-				t.Errorf("got %v, want errPolicyClosed", err)
-			}
-		})
-	}
-	calls.Wait()
 }

@@ -30,10 +30,10 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/heappace"
-	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/python"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/admission"
 	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
@@ -96,21 +96,11 @@ type Service struct {
 	log         *slog.Logger
 	table       *postgres.Table // nil if the stores are in files
 	constraints *runtimeConstraints
-	closure     *policyClosure // copies of the service share it
+	session     *workload.Session // asks about keys; copies of the service share it
 }
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
 func Open(ctx context.Context, p Params) (*Service, error) {
-	quoted, err := holder.AwaitQuote(ctx, p.Platform.TEE, waitAtStart(p.Waiting))
-	if err != nil {
-		return nil, err
-	}
-	build, err := holder.Constraint(ctx, quoted)
-	// An SEV-SNP guest cannot determine its own build, but it does not need to if a runtime is configured.
-	buildNotNeeded := p.Runtime != "" && errors.Is(err, policy.ErrUnknownKernel)
-	if err != nil && !buildNotNeeded {
-		return nil, err
-	}
 	if err := durable.MkdirAll(p.Data, 0o700); err != nil {
 		return nil, err
 	}
@@ -122,13 +112,21 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return nil, err
 	}
 
-	s := &Service{registry: p.registry, origins: p.CORS, log: p.Log, closure: new(policyClosure)}
+	s := &Service{registry: p.registry, origins: p.CORS, log: p.Log}
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
 	s.client, err = holder.Client(p.Platform.Place)
 	if err != nil {
 		return nil, err
+	}
+	quoted, err := holder.AwaitQuote(ctx, waitAtStart(p.Waiting), p.Platform.TEE, s.client)
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	build, err := holder.Constraint(ctx, quoted, p.Runtime != "")
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	// The engine and the host share one memory budget, so that idle instances are evicted when projects need the memory.
 	budget := engine.NewBudget(int64(p.Limits.MemoryMiB) << 20)
@@ -141,10 +139,14 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	s.constraints = &runtimeConstraints{build: build, runtime: cmp.Or(configured, build)}
 	runtimeConfigured := configured != ""
 	if err := s.startHost(ctx, &p, runtimeConfigured, budget); err != nil {
-		explainer := admission.Explainer{Cluster: s.client, TEE: p.Platform.Place.TEE, Constraint: s.constraints.runtime}
-		return nil, errors.Join(explainer.Explain(ctx, err), s.Close())
+		return nil, errors.Join(s.newExplainer(&p).Explain(ctx, err), s.Close())
 	}
+	s.session.StartPolling()
 	return s, nil
+}
+
+func (s *Service) newExplainer(p *Params) *admission.Explainer {
+	return &admission.Explainer{Cluster: s.client, TEE: holder.OwnTEE(p.Platform.TEE, s.client), Constraint: s.constraints.runtime}
 }
 
 // startHost runs the steps of Open that need the cluster or the database, and sets s.host.
@@ -167,6 +169,7 @@ func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bo
 	}
 	s.Constraint = s.constraints.runtime
 	s.keys = workloadkeys.New(s.client, s.Constraint)
+	s.session = workload.NewSession(workload.Config{Cluster: s.keys, Log: p.Log, AddHint: s.newExplainer(p).ExplainDenial})
 
 	// 2. Connect to the database, if there is one.
 	s.table, err = p.Shared.openDatabase(ctx, p)
@@ -192,9 +195,7 @@ func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bo
 // awaitCluster waits until the cluster returns the runtime's public key. That shows that the cluster is reachable, and knows
 // the runtime's constraint. The request under the build's constraint comes first, because operators see only attested refusals.
 func (s *Service) awaitCluster(ctx context.Context, onWait func(error)) error {
-	wait := waitAtStart(onWait)
-	wait.Temporary = func(err error) bool { return holder.IsTemporary(err) || holder.IsWeakConstraint(err) }
-	return wait.For(ctx, func(ctx context.Context) error {
+	return holder.Await(ctx, waitAtStart(onWait), func(ctx context.Context) error {
 		if c := s.constraints; c.mayNeedException() {
 			if _, err := workloadkeys.New(s.client, c.build).List(ctx, workloadkeys.Program, "functions/"); err != nil {
 				err = fmt.Errorf("asking the cluster for this build's keys: %w", holder.ExplainMinimums(err))
@@ -222,6 +223,7 @@ func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config 
 		Files:          persist.Dir(p.Data),
 		Registers:      s.storeRegister,
 		Paused:         s.checkPolicyOpen,
+		FollowKeys:     s.session.Follow,
 		MaxCalls:       p.MaxCalls,
 		Logger:         p.Log,
 		Clock:          p.Platform.Clock,
@@ -239,32 +241,28 @@ func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config 
 	}
 }
 
-// hostRetryInterval is the pause between two attempts of newHost.
-const hostRetryInterval = 5 * time.Second
-
-// waitsForApprovers reports whether err will go away once approvers have acted, by enabling a disabled key version or by
-// repeating a rotation that a recovery has lost.
-func waitsForApprovers(err error) bool {
-	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
-}
-
-// newHost creates the host. It retries while the cluster does not answer, or while the database needs a key version that
-// approvers have to make available. It reports each failure to onWait. If onWait is nil, it makes only one attempt.
-func newHost(ctx context.Context, onWait func(error), cfg functions.Config) (*functions.Host, error) {
-	for {
-		attemptCtx, cancel := context.WithTimeout(ctx, keyTimeout)
-		host, err := functions.New(attemptCtx, cfg)
-		timedOut := err != nil && attemptCtx.Err() != nil && ctx.Err() == nil
-		cancel()
-		retryable := timedOut || waitsForApprovers(err)
-		if onWait == nil || !retryable {
-			return host, err
+// newHost creates the host. It retries while the cluster does not answer, or while the host waits for approvers or operators. It
+// reports each failure to onWait. If onWait is nil, it makes only one attempt.
+func newHost(ctx context.Context, onWait func(error), cfg functions.Config) (host *functions.Host, _ error) {
+	timedOut := false
+	mustWait := func(err error) bool {
+		if onWait == nil || !(timedOut || needsSignature(err)) {
+			return false
 		}
 		onWait(err)
-		if err := pause.For(ctx, hostRetryInterval); err != nil {
-			return nil, err
-		}
+		return true
 	}
+	err := holder.AwaitApproval(ctx, mustWait, func(ctx context.Context) (err error) {
+		attemptCtx, cancel := context.WithTimeout(ctx, keyTimeout)
+		defer cancel()
+		host, err = functions.New(attemptCtx, cfg)
+		timedOut = attemptCtx.Err() != nil && ctx.Err() == nil
+		return err
+	})
+	if err != nil && ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	return host, err
 }
 
 // Handler returns the handler of the API for callers and owners.
@@ -281,6 +279,9 @@ func (s *Service) Close() error {
 	}
 	if s.engine != nil {
 		errs = append(errs, s.engine.Close(context.Background()))
+	}
+	if s.session != nil {
+		s.session.Close()
 	}
 	if s.client != nil {
 		errs = append(errs, s.client.Close())

@@ -45,12 +45,11 @@ type frontend struct {
 	log         *slog.Logger
 	unavailable http.Handler // refuses API requests until the service is open
 	started     time.Time
-	maxCalls    int                            // as configured; 0 means the default
-	onListening func(*frontend, http.Handler)  // see Platform
-	service     atomic.Pointer[Service]        // nil until Open has succeeded
-	backups     *backup.Door                   // the backup endpoint; nil if it could not be created
-	handingOver atomic.Bool                    // projects are being handed over to a policy
-	outage      atomic.Pointer[readiness.Lack] // the cluster's current outage, if any, once the service is open
+	maxCalls    int                           // as configured; 0 means the default
+	onListening func(*frontend, http.Handler) // see Platform
+	service     atomic.Pointer[Service]       // nil until Open has succeeded
+	backups     *backup.Door                  // the backup endpoint; nil if it could not be created
+	handingOver atomic.Bool                   // projects are being handed over to a policy
 
 	migrationMu sync.Mutex // held while the projects migrate into a database, which replaces the service
 	config      *Config    // guarded by migrationMu; nil disables that migration
@@ -98,28 +97,27 @@ func (f *frontend) reportWaiting(err error) {
 func LogWaiting(log *slog.Logger, endpoints []string) func(error) {
 	return await.Occasionally(func(err error) {
 		switch {
-		case holder.IsQuoteFailure(err):
-			log.Warn(holder.WaitingForQuote, "reason", err)
-		case holder.IsWeakConstraint(err):
-			log.Warn(holder.WaitingForException, "reason", err)
 		case errors.Is(err, errDatabase):
 			log.Warn("waiting for the database", "reason", err)
-		case refusal.RepairOf(err) != refusal.NoRepair:
-			log.Warn("waiting for the repair of the cluster", "reason", err)
-		case errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err):
+		case needsSignature(err) && holder.WaitingFor(err) == "":
 			log.Warn("waiting for approval", "reason", err)
 		default:
-			log.Warn("waiting for the cluster", "at", strings.Join(endpoints, ", "), "reason", err)
+			holder.LogWait(log, "the cluster", strings.Join(endpoints, ", "), err)
 		}
 	})
+}
+
+// needsSignature extends holder.IsCurable by what only stores need: the acceptance of a backup, or a rotation that a recovery has lost.
+func needsSignature(err error) bool {
+	return holder.IsCurable(err) || errors.Is(err, backup.ErrNotAccepted) || errors.Is(err, persist.ErrLostRotation)
 }
 
 // checkReady returns nil if the host accepts calls and can write stored data. Otherwise it returns the reason, usually as a
 // readiness.Lack, which names the component that the host is waiting for.
 func (f *frontend) checkReady(context.Context) error {
 	if s := f.service.Load(); s != nil {
-		if outage := f.outage.Load(); outage != nil {
-			return outage
+		if err := f.checkCluster(s); err != nil {
+			return err
 		}
 		return s.checkDatabase()
 	}
@@ -134,14 +132,14 @@ func (f *frontend) checkReady(context.Context) error {
 	if refusal.RepairOf(f.waitReason) != refusal.NoRepair {
 		return &readiness.Lack{Part: readiness.PartRepair, Err: f.waitReason}
 	}
-	if errors.Is(f.waitReason, backup.ErrNotAccepted) || waitsForApprovers(f.waitReason) || holder.IsWeakConstraint(f.waitReason) {
+	if needsSignature(f.waitReason) {
 		return &readiness.Lack{Part: readiness.PartOperators, Err: f.waitReason}
 	}
 	if errors.Is(f.waitReason, errDatabase) {
 		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("waiting for %w", f.waitReason)}
 	}
 	if holder.IsQuoteFailure(f.waitReason) {
-		return &readiness.Lack{Part: readiness.PartEvidence, Err: fmt.Errorf("%s: %w", holder.WaitingForQuote, f.waitReason)}
+		return &readiness.Lack{Part: readiness.PartEvidence, Err: fmt.Errorf("%s: %w", holder.WaitingFor(f.waitReason), f.waitReason)}
 	}
 	return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.waitReason)}
 }
@@ -223,9 +221,6 @@ func (f *frontend) serve(
 	group.Go(func() error {
 		s, err := open(ctx)
 		f.service.Store(s)
-		if err == nil && s.client != nil {
-			f.watchCluster(ctx, s.checkCluster)
-		}
 		return err
 	})
 	err := group.Wait()

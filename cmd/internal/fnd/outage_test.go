@@ -1,20 +1,17 @@
 package fnd
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/readiness"
-	"github.com/claviger/claviger/internal/workload/outage"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,21 +21,23 @@ func TestOutageOfTheCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.DiscardHandler))
-		f.service.Store(&Service{closure: new(policyClosure)})
-		var now atomic.Pointer[error]
-		go f.watchCluster(t.Context(), func(context.Context) *readiness.Lack { return outage.OfCluster(*now.Load()) })
+		var cluster fakeCluster
+		s := cluster.newService(t)
+		s.session.StartPolling()
+		f.service.Store(s)
 		for _, c := range []struct {
 			err  error
 			wait time.Duration
 			want string
 		}{
-			{nil, outage.Every * 3 / 2, ""},
-			{errors.New("refused"), outage.Every, ""},
-			{errors.New("refused"), outage.Every, "not ready: cluster: the cluster does not answer at kds.example:7443"},
-			{api.NewProblem(api.CodeNoQuorum, "too few"), outage.Every, "not ready: quorum: too few nodes"},
-			{nil, outage.Every, ""},
+			{nil, workload.PollInterval * 3 / 2, ""},
+			{errors.New("refused"), workload.PollInterval, ""},
+			{errors.New("refused"), 3 * workload.PollInterval, "not ready: cluster: the cluster does not answer at kds.example:7443"},
+			{api.NewProblem(api.CodeNoQuorum, "too few"), workload.PollInterval, "not ready: quorum: too few nodes"},
+			{api.NewProblem(api.CodePolicyDenied, "revoked"), workload.PollInterval, "not ready: admission: the cluster at kds.example:7443 refuses"},
+			{nil, workload.PollInterval, ""},
 		} {
-			now.Store(&c.err)
+			cluster.err.Store(&c.err)
 			time.Sleep(c.wait)
 			synctest.Wait()
 			err := f.checkReady(t.Context())

@@ -49,7 +49,8 @@ So the program must stay in the foreground.
 
 The agent caches responses in memory. Every 5 seconds it checks that the policy still allows this build, and clears the cache if not.
 While the cluster is unreachable, Vault's API serves from the cache for the duration of --offline, and so does unsealing. A host that cuts the
-network can therefore delay a revocation by that long. Certificates stay valid until they expire, and the secrets of --files remain until the
+network can therefore delay a revocation by that long. Sealing and transit's encryption need the cluster, unless you pass --seal-offline.
+Certificates stay valid until they expire, and the secrets of --files remain until the
 cluster responds.`,
 		Example: `  claviger agent --user app -- python3 app.py
   claviger agent --listen 127.0.0.1:8200 --token-file /run/claviger-agent/token
@@ -78,7 +79,7 @@ cluster responds.`,
 	flags := cmd.Flags()
 	flags.DurationVar(&f.offline, "offline", agent.DefaultOffline,
 		"how long to serve from the cache while the cluster is unreachable; without this flag, unsealing continues for an hour")
-	flags.DurationVar(&f.sealOffline, "seal-offline", 0, "how long to go on sealing while the cluster is unreachable; a host can hide a rotation for that long")
+	flags.DurationVar(&f.sealOffline, "seal-offline", 0, "how long to go on sealing, and encrypting in transit, while the cluster is unreachable; a host can hide a rotation for that long")
 	flags.BoolVar(&f.programNotifies, "program-notifies", false, "leave it to the program to tell systemd that it is ready; the unit needs NotifyAccess=all")
 	flags.StringVar(&f.auditFile, "audit-file", "", "append a JSON line for each request to this `file`, and refuse requests that cannot be recorded")
 	flags.StringVar(&f.user, "user", "", "run the program as this `user`, or USER:GROUP, so that it cannot reach the quote device")
@@ -111,8 +112,8 @@ func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, polic
 	if f.offline < agent.MinOffline {
 		return cli.Usagef("--offline %s is too short: use at least %s", f.offline, agent.MinOffline)
 	}
-	if f.sealOffline != 0 && !f.http.Seals() {
-		return cli.Usagef("--seal-offline needs --listen or -- PROGRAM")
+	if f.sealOffline != 0 && !slices.Contains(enabled, agent.Door(&f.http)) {
+		return cli.Usagef("--seal-offline needs --listen, --vault or -- PROGRAM")
 	}
 	if err := sealing.CheckSealOffline(f.sealOffline, f.unsealOffline()); err != nil {
 		return cli.Usagef("--seal-offline: %w", err)
@@ -132,6 +133,7 @@ func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, polic
 		if err != nil {
 			return err
 		}
+		defer a.Session.Close()
 		return a.Run(ctx, enabled, func() error {
 			ready(log, sess.policy)
 			if f.programNotifies {
@@ -146,16 +148,21 @@ func (f *agentFlags) run(ctx context.Context, ready func(log *slog.Logger, polic
 func (f *agentFlags) connect(ctx context.Context, sess *session, audit *agent.AuditFile, log *slog.Logger) (*agent.Agent, error) {
 	sess.warn = func(text string) { log.Warn(text) }
 	cfg := agent.Config{
-		Cluster: agent.Connected(sess.client, sess.keys),
 		Client:  sess.client,
 		Policy:  sess.policy,
 		Offline: f.offline,
 		Log:     log,
 		Audit:   audit,
 	}
+	if sess.place.Cluster.SealOffline != "" && f.sealOffline == 0 {
+		log.Warn("the agent ignores seal_offline in the cluster file, which the host may have supplied: pass --seal-offline")
+	}
+	conn := f.sealingConnection(sess, log)
+	cfg.Cluster = agent.Connected(sess.client, conn.PolicyKeys)
+	cfg.Session = conn.Session
 	switch {
 	case sess.keys.Governed():
-		cfg.Sealing = f.sealingConnection(sess, log)
+		cfg.Sealing = conn
 	case f.http.Seals():
 		return nil, cli.Usagef("sealing needs a policy, because a new image or new firmware would otherwise lose the data: "+
 			"pass --policy, or write 'policy: POLICY:<id>' into %s", configFile)
@@ -181,7 +188,6 @@ func (f *agentFlags) sealingConnection(sess *session, log *slog.Logger) *sealing
 		NewAddresses: "give the agent a cluster file with their addresses",
 		Offline:      f.unsealOffline(),
 		SealOffline:  f.sealOffline,
-		LogsOutages:  true,
 	}
 	return sealing.NewConnection(cfg)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
@@ -38,7 +39,7 @@ func (sess *session) diskHolder(ctx context.Context, v *luks.Volume, keyName str
 		return workloadkeys.Holder{}, err
 	}
 	machine := func() [32]byte {
-		id, _ := platform.MachineID(ctx, sess.place.TEE) // zero if the platform hides it
+		id, _ := platform.MachineID(ctx, holder.OwnTEE(sess.place.TEE, sess.client)) // zero if the platform hides it
 		return id
 	}
 	name := keyName + "@" + uuid + "/" + identifyCopy(os.DirFS("/sys"), device, machine)

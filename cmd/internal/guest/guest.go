@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,7 +26,6 @@ import (
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
-	"github.com/claviger/claviger/policy"
 )
 
 // Source provides the platform on which a command runs: real hardware or the simulator. Each command has its own Source.
@@ -137,7 +137,7 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 
 	logMachineID(ctx, f.s, quoted)
 	sess.keys = workloadkeys.New(sess.client, sess.policy)
-	sess.explainer = &admission.Explainer{Cluster: sess.client, TEE: place.TEE, Constraint: sess.policy}
+	sess.explainer = &admission.Explainer{Cluster: sess.client, TEE: quoted, Constraint: sess.policy}
 	return use(ctx, sess)
 }
 
@@ -161,10 +161,8 @@ func (f *flags) checkPolicyRequired(configured, constraint string) error {
 // setConstraints sets the session's image and policy. The argument configured is the constraint from the flags or the
 // configuration. If it is empty, keys are bound to exactly this image.
 func (sess *session) setConstraints(ctx context.Context, tee enclave.TEE, configured string) error {
-	image, err := holder.Constraint(ctx, tee)
-	// An SEV-SNP guest cannot identify its own image. With a policy, it does not need to.
-	imageOptional := configured != "" && errors.Is(err, policy.ErrUnknownKernel)
-	if err != nil && !imageOptional {
+	image, err := holder.Constraint(ctx, tee, configured != "")
+	if err != nil {
 		return err
 	}
 	sess.image = image
@@ -226,21 +224,25 @@ func (sess *session) withTimeout(ctx context.Context, call func(context.Context)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sess.timeout-time.Duration(sess.waited.Swap(0)))
 	defer cancel()
-	err := sess.callAndWarnIfSlow(ctx, call)
-	if sess.timeout >= startTimeout && waitsForApprovers(err) {
-		sess.warnOfRefusal(err)
-		err = sess.retryUntilApproved(ctx, call, err)
+	var warning sync.Once
+	mustWait := func(err error) bool {
+		if sess.timeout < startTimeout || !holder.IsCurable(err) {
+			return false
+		}
+		warning.Do(func() { sess.warnOfRefusal(err) })
+		return true
 	}
+	err := holder.AwaitApproval(ctx, mustWait, func(ctx context.Context) error { return sess.callAndWarnIfSlow(ctx, call) })
 	return sess.explainRefusal(ctx, sess.explainConnection(err))
 }
 
 // warnOfRefusal says which refusal the command is waiting to see lifted.
 func (sess *session) warnOfRefusal(err error) {
-	if !holder.IsWeakConstraint(err) {
+	if !holder.NeedsException(err) {
 		sess.warn(fmt.Sprintf("%v; waiting for up to %s", err, sess.timeout))
 		return
 	}
-	sess.warn(fmt.Sprintf("%s for up to %s: %v", holder.WaitingForException, sess.timeout, sess.explainWeakConstraint(err)))
+	sess.warn(fmt.Sprintf("%s for up to %s: %v", holder.WaitingFor(err), sess.timeout, sess.explainWeakConstraint(err)))
 }
 
 // explainWeakConstraint adds the lines for cluster.yaml to the refusal of a constraint that this command uses.
@@ -252,36 +254,12 @@ func (sess *session) explainWeakConstraint(err error) error {
 	return holder.ExplainWeakConstraint(err, policySetting, constraints...)
 }
 
-// retryUntilApproved repeats a call that has failed with err. It stops when the result is no longer a refusal that a
-// signature can lift, or when ctx ends.
-func (sess *session) retryUntilApproved(ctx context.Context, call func(context.Context) error, err error) error {
-	for waitsForApprovers(err) && ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-time.After(approvalPollInterval):
-			retryErr := sess.callAndWarnIfSlow(ctx, call)
-			// If the deadline cut the call short, keep the earlier error, which says what the command was waiting for.
-			if retryErr == nil || ctx.Err() == nil {
-				err = retryErr
-			}
-		}
-	}
-	return err
-}
-
 // explainRefusal adds the cause and the remedy to the policy's refusal of this guest.
 func (sess *session) explainRefusal(ctx context.Context, err error) error {
 	if sess.explainer == nil { // the policy is still being looked up
 		return err
 	}
 	return sess.explainWeakConstraint(sess.explainer.ExplainDenial(ctx, err))
-}
-
-const approvalPollInterval = 3 * time.Second
-
-// waitsForApprovers reports whether err is a refusal that approvers or operators can lift with a single signed statement.
-func waitsForApprovers(err error) bool {
-	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, workloadkeys.ErrWaiting) || holder.IsWeakConstraint(err)
 }
 
 // trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does

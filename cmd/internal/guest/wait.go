@@ -3,6 +3,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -22,7 +23,7 @@ const warnAfter = 30 * time.Second
 func (sess *session) waitAtStart(run func(await.Wait) error) error {
 	began := time.Now()
 	limit := max(sess.timeout-time.Duration(sess.waited.Load()), time.Millisecond)
-	err := run(await.Wait{Limit: limit, Temporary: holder.IsTemporary, Report: await.Occasionally(sess.warnOfWait)})
+	err := run(await.Wait{Limit: limit, Report: await.Occasionally(sess.warnOfWait)})
 	if err == nil {
 		sess.waited.Add(int64(time.Since(began)))
 	}
@@ -32,7 +33,7 @@ func (sess *session) waitAtStart(run func(await.Wait) error) error {
 // awaitQuote returns what holder.AwaitQuote does.
 func (sess *session) awaitQuote(ctx context.Context) (quoted enclave.TEE, err error) {
 	err = sess.waitAtStart(func(wait await.Wait) (err error) {
-		quoted, err = holder.AwaitQuote(ctx, sess.place.TEE, wait)
+		quoted, err = holder.AwaitQuote(ctx, wait, sess.place.TEE, sess.client)
 		return err
 	})
 	return quoted, err
@@ -40,10 +41,7 @@ func (sess *session) awaitQuote(ctx context.Context) (quoted enclave.TEE, err er
 
 // warnOfWait says what the command is waiting for. The reason may be nil.
 func (sess *session) warnOfWait(reason error) {
-	text := "waiting for the cluster at " + strings.Join(sess.endpoints, ", ")
-	if holder.IsQuoteFailure(reason) {
-		text = holder.WaitingForQuote
-	}
+	text := cmp.Or(holder.WaitingFor(reason), "waiting for the cluster at "+strings.Join(sess.endpoints, ", "))
 	text += fmt.Sprintf(", for up to %s", sess.timeout)
 	if reason != nil {
 		text += ": " + reason.Error()
@@ -60,7 +58,7 @@ func (sess *session) awaitCluster(ctx context.Context) error {
 		_, err := sess.client.Cluster(ctx)
 		return err
 	}
-	err := sess.waitAtStart(func(wait await.Wait) error { return wait.For(ctx, ask) })
+	err := sess.waitAtStart(func(wait await.Wait) error { return holder.Await(ctx, wait, ask) })
 	if err == nil {
 		sess.unconnected.Store(false)
 	}

@@ -3,7 +3,6 @@ package apptest
 import (
 	"bytes"
 	"log/slog"
-	"strings"
 	"sync"
 	"testing"
 
@@ -103,12 +102,14 @@ func TestSignedHandoverNeverYieldsAnotherKey(t *testing.T) {
 		mustSucceed(t, site.kds.Operate(t.Context(), &api.Exceptions{}))
 
 		cfg.Policy = p.Constraint()
-		if _, err := m.tryStart(cfg); err == nil || !strings.Contains(err.Error(), "overdue") {
-			t.Fatalf("got %v, want a refusal of the firmware", err)
-		}
-		mustSucceed(t, site.kds.Operate(t.Context(), lenient))
+		signed := make(chan error, 1)
+		sign := sync.OnceFunc(func() { signed <- site.kds.Operate(t.Context(), lenient) })
+		cfg.Logger = slog.New(slog.NewTextHandler(operatorLog{text: "overdue", sign: sign}, nil))
 		if !keyOf(t, m.Start(cfg).App, "db", "aes-256").Equal(original) {
 			t.Error("App.Key returns another key")
+		}
+		if len(signed) == 0 {
+			t.Error("the app has started without an exception")
 		}
 	})
 }

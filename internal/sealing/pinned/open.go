@@ -103,7 +103,11 @@ func newConnection(place *platform.Place, cluster *client.Client, policy string,
 // awaitAdmission waits until a quorum has accepted this build, and has named the live key versions. It creates no hold, because a
 // program that only calls Key has no blobs to protect.
 func awaitAdmission(ctx context.Context, program *startup.Program, conn *sealing.Connection, k *sealing.Keys) error {
-	err := program.AwaitCluster(ctx, conn.Place.Cluster, k.Connect)
+	// The quote comes first, so that its time does not count against the lease of the answer.
+	_, err := program.AwaitQuote(ctx, conn.Place.TEE, conn.Cluster)
+	if err == nil {
+		err = program.AwaitCluster(ctx, conn.Place.Cluster, k.Connect)
+	}
 	if err == nil {
 		return nil
 	}

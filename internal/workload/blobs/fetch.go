@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/blobkey"
 	"github.com/claviger/claviger/internal/workload/keyroot"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
@@ -23,16 +24,31 @@ type fetcher struct {
 
 	heldVersions workloadkeys.Span // for which RecordHold has last succeeded
 	heldEpoch    uint64
+
+	// The last reply about the hold of the blobs. It is reused while it is recent, and until the Session's next question.
+	hold       *workloadkeys.Name
+	holdState  *workload.Standing
+	holdReadAt time.Time
 }
 
 // fetchForSealing stores the key of new blobs. The caller must read the state again, because the policy may have changed meanwhile.
-func (f *fetcher) fetchForSealing(ctx context.Context, called time.Time) error {
-	s, err := f.stateForSealing(ctx, called)
-	if err != nil || s.sealing != nil {
-		return err
+func (f *fetcher) fetchForSealing(ctx context.Context) error {
+	s := f.state.Load()
+	if s.sealing != nil || s.Verdict != nil {
+		return nil
 	}
-	if err := f.recordHold(ctx, s, s.epoch); err != nil {
-		return err
+	if !f.isHeld(s, s.Epoch) {
+		name, err := f.readHoldWithKey(ctx, s)
+		if err != nil {
+			return f.CheckRefusal(ctx, err)
+		}
+		defer name.Close()
+		if err := f.recordHold(ctx, s, name); err != nil {
+			return err
+		}
+		if adopted, err := f.adoptKey(ctx, s, name); adopted || err != nil {
+			return err
+		}
 	}
 	key, reply, err := keyroot.ForNewData(ctx, heldKeys{f.cfg.Cluster}, f.requestFor(keyID{}, api.Version{}))
 	if err != nil {
@@ -43,22 +59,40 @@ func (f *fetcher) fetchForSealing(ctx context.Context, called time.Time) error {
 	return err
 }
 
+// adoptKey stores the key of new blobs, if a reply about their hold has carried it.
+func (f *fetcher) adoptKey(ctx context.Context, s *state, name *workloadkeys.Name) (adopted bool, _ error) {
+	key, reply, ok := name.TakeNewestKey()
+	name.Close()
+	if !ok {
+		return false, nil
+	}
+	if !f.isHeld(s, s.Epoch) {
+		if err := f.recordHold(ctx, s, name); err != nil {
+			key.Destroy()
+			return false, err
+		}
+	}
+	const forSealing = true
+	_, err := f.store(s, f.idOf(f.cfg.Keys.Constraint(), reply.Version), key, &reply, forSealing)
+	return err == nil, err
+}
+
 // fetchForBlob returns the key that a header names. Anybody may have written that header.
 func (f *fetcher) fetchForBlob(ctx context.Context, id keyID, v api.Version, called time.Time) (*blobkey.Key, error) {
 	if e := f.state.Load().keys[id]; e != nil { // an earlier caller has fetched it
 		return e.use(), nil
 	}
-	s, err := f.recentState(ctx, called)
-	if err != nil {
+	if _, err := f.cfg.Session.Recent(ctx, called.Add(-VersionLease)); err != nil {
 		return nil, err
 	}
-	if s.err != nil {
-		return nil, s.err
+	s := f.state.Load()
+	if s.Err != nil {
+		return nil, s.Err
 	}
 
 	// While few blobs are bad, the cluster decides about each. Its refusal is exact, and tells the approvers of a version that is
 	// still needed. Inherited keys are always screened, because the cluster does not see which one is asked for.
-	isScreened := id.inherited != "" || !f.screen.failures.hasRoom()
+	isScreened := id.inherited != "" || !f.screen.failures.HasRoom()
 	if isScreened {
 		if err := f.screen.check(ctx, s, id, called); err != nil {
 			return nil, err
@@ -77,8 +111,14 @@ func (f *fetcher) fetchForBlob(ctx context.Context, id keyID, v api.Version, cal
 
 func (f *fetcher) fetchExact(ctx context.Context, s *state, id keyID, v api.Version) (*entry, error) {
 	const anyEpoch = 0 // unsealing does not wait for a repair that the versions do not show
-	if err := f.recordHold(ctx, s, anyEpoch); err != nil {
-		return nil, err
+	if !f.isHeld(s, anyEpoch) {
+		name, err := f.readHold(ctx, s)
+		if err != nil {
+			return nil, f.CheckRefusal(ctx, err)
+		}
+		if err := f.recordHold(ctx, s, name); err != nil {
+			return nil, err
+		}
 	}
 	if id.inherited == "" {
 		f.protectVersion(ctx, s, v.Counter)
@@ -123,56 +163,83 @@ func (f *fetcher) store(before *state, id keyID, released secret.Key, reply *api
 	if err != nil {
 		return nil, err
 	}
-	f.lastFailure.Store(nil)
-	e := &entry{key: key, epoch: before.epoch, oldestEnabled: before.oldestEnabled(), fetchedAt: time.Now()}
+	e := &entry{key: key, epoch: before.Epoch, oldestEnabled: before.OldestEnabled(), fetchedAt: time.Now()}
 	_, after := f.update(func(s *state) {
-		if s.verdict != nil { // the host has delayed the key until after the revocation
+		if s.Verdict != nil { // the host has delayed the key until after the revocation
 			return
 		}
 		replacesSealing := s.sealing != nil && s.sealing == s.keys[id]
-		isNewest := reply.Epoch == s.epoch && reply.Version.Counter >= s.live.Counter
+		isNewest := reply.Epoch == s.Epoch && reply.Version.Counter >= s.Live.Counter
 		if replacesSealing || (forSealing && isNewest) {
 			s.sealing = e
 		}
 		s.keys[id] = e
 	})
-	if after.verdict != nil {
+	if after.Verdict != nil {
 		key.Destroy()
-		return nil, after.verdict
+		return nil, after.Verdict
 	}
 	return e, nil
 }
 
-// recordHold runs Config.RecordHold, unless that has succeeded for the versions of s, in minEpoch or later.
-func (f *fetcher) recordHold(ctx context.Context, s *state, minEpoch uint64) error {
-	versions := workloadkeys.SpanOf(s.live)
-	if f.heldVersions == versions && f.heldEpoch >= minEpoch {
-		return nil
-	}
-	name, err := f.readHold(ctx, s)
-	if err != nil {
-		return f.CheckRefusal(ctx, err)
-	}
+// isHeld reports whether Config.RecordHold has succeeded for the versions of s, in minEpoch or later.
+func (f *fetcher) isHeld(s *state, minEpoch uint64) bool {
+	return f.heldVersions == workloadkeys.SpanOf(s.Live) && f.heldEpoch >= minEpoch
+}
+
+func (f *fetcher) recordHold(ctx context.Context, s *state, name *workloadkeys.Name) error {
 	if err := f.cfg.RecordHold(ctx, name); err != nil {
 		return f.CheckRefusal(ctx, err)
 	}
-	f.heldVersions = versions
-	f.heldEpoch = s.epoch
+	f.heldVersions = workloadkeys.SpanOf(s.Live)
+	f.heldEpoch = s.Epoch
 	return nil
 }
 
-// readHold reuses the answer in s, if that was about the hold and is recent.
+func (f *fetcher) hasRecentHold(s *state) bool {
+	return f.holdState == s.Standing && time.Since(f.holdReadAt) < VersionLease
+}
+
 func (f *fetcher) readHold(ctx context.Context, s *state) (*workloadkeys.Name, error) {
-	if s.name != nil && time.Since(s.answeredAt) < VersionLease {
-		return s.name, nil
+	if f.hasRecentHold(s) {
+		return f.hold, nil
 	}
-	return f.cfg.Keys.Name(ctx, f.cfg.Name)
+	name, err := f.cfg.Keys.Name(ctx, f.cfg.Name)
+	if err != nil {
+		return nil, err
+	}
+	f.noteHold(name, s)
+	return name, nil
+}
+
+// readHoldWithKey is like readHold, but its reply or a write of the hold can carry the key of new blobs. The caller closes the Name.
+func (f *fetcher) readHoldWithKey(ctx context.Context, s *state) (*workloadkeys.Name, error) {
+	if f.hasRecentHold(s) {
+		f.hold.WantNewestKey(seal.Purpose)
+		return f.hold, nil
+	}
+	name, err := f.cfg.Keys.NameAndNewestKey(ctx, f.cfg.Name, seal.Purpose)
+	if err != nil {
+		return nil, err
+	}
+	f.noteHold(name, s)
+	return name, nil
+}
+
+// noteHold keeps a reply about the hold, which was requested in the state s.
+func (f *fetcher) noteHold(name *workloadkeys.Name, s *state) {
+	f.hold = name
+	f.holdState = s.Standing
+	f.holdReadAt = time.Now()
+	if hold := name.View(); !hold.Unconfirmed && hold.Epoch != s.confirmedIn {
+		f.update(func(s *state) { s.confirmedIn = hold.Epoch })
+	}
 }
 
 // protectVersion adds a hold for a blob whose version is older than the common hold of all blobs. That happens if a recovery has lost an
 // earlier hold. The blob opens even if this fails.
 func (f *fetcher) protectVersion(ctx context.Context, s *state, counter uint64) {
-	isOldButEnabled := s.oldestEnabled() <= counter && counter < s.live.Counter
+	isOldButEnabled := s.OldestEnabled() <= counter && counter < s.Live.Counter
 	if !isOldButEnabled {
 		return
 	}
@@ -188,13 +255,13 @@ func (f *fetcher) protectVersion(ctx context.Context, s *state, counter uint64) 
 
 // renewKeys requests the keys that are in use again, until the Ring is closed. So the audit trail shows who still uses them, and the
 // Ring learns of refusals that a poll does not reveal, such as that of a key name.
-func (r *Ring) renewKeys() {
-	for pause.For(r.lifetime, time.Minute) == nil {
+func (r *Ring) renewKeys(ctx context.Context) {
+	for pause.For(ctx, time.Minute) == nil {
 		s := r.state.Load()
 		for id, e := range s.keys {
-			isDue := time.Since(e.fetchedAt) >= renewalAge || e.epoch < s.epoch
-			if s.err == nil && isDue && e.used.Load() {
-				_, _ = runInTurn(r.lifetime, r, r.fetching, func(ctx context.Context) (struct{}, error) {
+			isDue := time.Since(e.fetchedAt) >= renewalAge || e.epoch < s.Epoch
+			if s.Err == nil && isDue && e.used.Load() {
+				_, _ = workload.InTurn(ctx, r.fetching, func(ctx context.Context) (struct{}, error) {
 					r.fetcher.renew(ctx, id, e)
 					return struct{}{}, nil
 				})

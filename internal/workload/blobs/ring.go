@@ -20,6 +20,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/blobkey"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -28,32 +29,25 @@ import (
 
 const (
 	// VersionLease is how long a process may seal without asking the cluster for the newest key version.
-	VersionLease = time.Second
+	VersionLease = workload.Lease
 	// OfflineLimit is how long keys stay in memory after the cluster's last answer.
 	OfflineLimit = time.Hour
 
-	pollInterval   = 5 * time.Second
-	renewalAge     = 30 * time.Minute // at which a key that is in use is requested again
-	requestTimeout = 10 * time.Second // longer than an election, which should not count as an outage
+	renewalAge = 30 * time.Minute // at which a key that is in use is requested again
 )
 
 // Config describes the blobs of one program.
 type Config struct {
 	Cluster *client.Client
-	// Keys has the constraint of new blobs. The Ring keeps its live versions up to date.
-	Keys *workloadkeys.Keys
+	// Keys has the constraint of new blobs, and Session asks about it. Several Rings can share both.
+	Keys    *workloadkeys.Keys
+	Session *workload.Session
 	// Name is the key's full name in the cluster.
 	Name string
 	Log  *slog.Logger
 	// Offline replaces OfflineLimit, unless it is zero.
 	Offline time.Duration
-	// SealOffline is how long after the cluster's last answer the Ring still seals with the version of that answer.
-	SealOffline time.Duration
-	// OwnerLogsOutages leaves it to the caller to log when an outage or a refusal begins and ends.
-	OwnerLogsOutages bool
 
-	// AddHint adds a remedy to the cluster's refusal of this build.
-	AddHint func(context.Context, error) error
 	// RecordHold protects the blobs' versions from retirement. It runs before the first key request, and again after the versions
 	// have changed. Calls do not overlap.
 	RecordHold func(context.Context, *workloadkeys.Name) error
@@ -81,68 +75,70 @@ type Ring struct {
 	mu    sync.Mutex // serializes changes of state
 	state atomic.Pointer[state]
 
-	asking        queue // for questions about the policy
-	fetching      queue // for key requests
+	fetching      *workload.Queue // for all requests about the Ring's name
 	fetcher       fetcher
-	prefetches    atomic.Bool           // Prefetch has been called
-	hasPrefetched atomic.Bool           // and no outage has interrupted it
-	rechecks      allowance             // of questions that only confirm bad news
-	lastFailure   atomic.Pointer[error] // of an attempt at one node, since the last answer
+	checksHold    atomic.Bool // observe has started checkHold
+	prefetches    atomic.Bool // Prefetch has been called
+	hasPrefetched atomic.Bool // and no outage has interrupted it
+	prefetched    uint64      // the last version that prefetchNewVersion has tried
 
-	lifetime     context.Context
-	end          context.CancelCauseFunc
-	startWatcher func()
-	running      sync.WaitGroup
+	startWatching func() // at the first use
+	stopObserving func()
 }
 
 // New returns the Ring of a program. It sends no request until it is used. The caller closes it.
 func New(cfg Config) (_ *Ring, err error) {
 	cfg.Offline = cmp.Or(cfg.Offline, OfflineLimit)
-	r := &Ring{cfg: cfg, asking: make(queue, 1), fetching: make(queue, 1)}
+	r := &Ring{cfg: cfg, fetching: cfg.Session.NewQueue(seal.ErrClosed)}
 	r.state.Store(&state{})
 	r.fetcher = fetcher{Ring: r, screen: screen{Ring: r, refusals: map[keyID]remembered[error]{}}}
-	r.lifetime, r.end = context.WithCancelCause(context.Background())
-	r.startWatcher = sync.OnceFunc(func() { r.spawn(r.watch) })
-
-	keys := struct {
-		seal.Keys
-		blobkey.Cache
-	}{cfg.Cluster, r}
-	r.sealer, err = seal.New(seal.Config{Keys: keys, Constraints: []string{cfg.Keys.Constraint()}, Name: cfg.Name})
+	r.sealer, err = seal.NewWithCache(r, cfg.Keys.Constraint(), cfg.Name)
 	if err != nil {
-		r.end(seal.ErrClosed)
 		return nil, err
 	}
+	r.startWatching = sync.OnceFunc(func() {
+		cfg.Session.StartPolling()
+		r.fetching.Go(r.renewKeys)
+	})
+	r.stopObserving = cfg.Session.Observe(r.observe)
 	return r, nil
 }
 
 // Sealer returns the Sealer, which takes its keys from the Ring.
 func (r *Ring) Sealer() *seal.Sealer { return r.sealer }
 
-// Connect asks the cluster whether it allows this build. Unlike later calls, it logs no failure, which its caller explains.
+// Connect asks the Session's first question, about the hold of the blobs. If that hold exists, the answer carries the key of new blobs.
+// It precedes all other calls.
 func (r *Ring) Connect(ctx context.Context) error {
-	a := r.askAboutHold(ctx)
-	if a.err != nil {
-		return a.err
+	var name *workloadkeys.Name
+	err := r.cfg.Session.Connect(ctx, func(ctx context.Context) (_ api.HoldReply, err error) {
+		name, err = r.cfg.Keys.NameAndNewestKey(ctx, r.cfg.Name, seal.Purpose)
+		if err != nil {
+			return api.HoldReply{}, err
+		}
+		hold := name.View()
+		return api.HoldReply{Epoch: hold.Epoch, Live: hold.Live, Unconfirmed: hold.Unconfirmed}, nil
+	})
+	if err != nil {
+		return err
 	}
-	r.noteAnswer(a)
-	r.startWatcher()
+	r.startWatching()
+	_, _ = workload.InTurn(ctx, r.fetching, func(ctx context.Context) (bool, error) { // a call would report the error
+		s := r.state.Load()
+		r.fetcher.noteHold(name, s)
+		return r.fetcher.adoptKey(ctx, s, name)
+	})
 	return nil
 }
 
 // AwaitFirstAnswer does the work of Connect and Prefetch for a Ring that other callers may be using already. It returns at once if that
 // is done, or cannot be done now. The error only says that ctx has ended; Ready has the answer.
 func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
-	neverAsked := time.Time{}
-	if !r.state.Load().askedAt.After(neverAsked) {
-		if _, err := r.askUnlessAskedSince(ctx, justAfter(neverAsked), r.askAboutHold); err != nil {
-			return err
-		}
+	r.startWatching()
+	if _, err := r.cfg.Session.Since(ctx, time.Time{}); err != nil {
+		return err
 	}
-	isReady := func() bool {
-		now, _ := r.state.Load().condition()
-		return now == ready
-	}
+	isReady := func() bool { return r.state.Load().Err == nil && r.Ready() == nil }
 	if !r.hasPrefetched.Load() && isReady() {
 		r.Prefetch(ctx)
 		r.hasPrefetched.Store(ctx.Err() == nil && isReady())
@@ -150,34 +146,30 @@ func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
 	return nil
 }
 
-// ForSealing implements blobkey.Cache. The key reflects every rotation that was at least VersionLease before the call. Otherwise a
-// host could hide a rotation, and new blobs would get a key that a revoked build knows. Config.SealOffline accepts that for a while.
+// ForSealing implements blobkey.Cache, by the rule of workload.Session.ForWriting.
 func (r *Ring) ForSealing(ctx context.Context) (*blobkey.Key, error) {
-	if s := r.state.Load(); s.sealing != nil && r.maySealWithoutAsking(s) {
+	t := time.Now().Add(-VersionLease)
+	if s := r.state.Load(); s.sealing != nil && !r.mustAwaitRepair(s) && r.cfg.Session.MayWrite(s.Standing, t) {
 		return s.sealing.use(), nil
 	}
-	if e := r.awaitKeyBriefly(ctx); e != nil {
-		return e.use(), nil
-	}
-	e, err := r.awaitKeyForSealing(ctx)
+	e, err := r.awaitKeyForSealing(ctx, t)
 	if err != nil {
 		return nil, err
 	}
 	return e.use(), nil
 }
 
-func (r *Ring) awaitKeyForSealing(ctx context.Context) (*entry, error) {
-	called := time.Now()
+func (r *Ring) awaitKeyForSealing(ctx context.Context, t time.Time) (*entry, error) {
 	for {
-		s, err := r.stateForSealing(ctx, called)
+		s, err := r.stateBy(ctx, t, r.cfg.Session.ForWriting)
 		if err != nil {
 			return nil, err
 		}
 		if s.sealing != nil {
 			return s.sealing, nil
 		}
-		_, err = runInTurn(ctx, r, r.fetching, func(ctx context.Context) (struct{}, error) {
-			return struct{}{}, r.fetcher.fetchForSealing(ctx, called)
+		_, err = workload.InTurn(ctx, r.fetching, func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, r.fetcher.fetchForSealing(ctx)
 		})
 		if err != nil {
 			return nil, err
@@ -185,33 +177,35 @@ func (r *Ring) awaitKeyForSealing(ctx context.Context) (*entry, error) {
 	}
 }
 
-func (r *Ring) maySealWithoutAsking(s *state) bool {
-	if !r.cfg.Keys.Governed() { // its keys change only with a restore
-		return s.epoch >= r.cfg.Keys.Epoch()
-	}
-	return r.obstacleToSealing(s) == nil && time.Since(s.askedAt) < VersionLease
-}
+func (r *Ring) mustAwaitRepair(s *state) bool { return s.awaitsRepair() && !r.cfg.SealsUnconfirmed }
 
-func (r *Ring) obstacleToSealing(s *state) error {
-	if s.err == nil && s.unconfirmed && !r.cfg.SealsUnconfirmed {
-		return workloadkeys.ErrUnconfirmed
-	}
-	return s.err
-}
-
-// stateForSealing returns a state that is recent enough to choose the key of a new blob.
-func (r *Ring) stateForSealing(ctx context.Context, called time.Time) (*state, error) {
-	s, err := r.recentState(ctx, called)
-	if err != nil {
+// stateBy returns a state from which the key of a new blob may be chosen. A method of the Session decides what is recent enough.
+func (r *Ring) stateBy(ctx context.Context, t time.Time, rule func(context.Context, time.Time) (*workload.Standing, error)) (*state, error) {
+	if err := r.fetching.Err(); err != nil {
 		return nil, err
 	}
-	if s.err == nil && s.epoch < r.cfg.Keys.Epoch() { // another request of this process has met the nodes of a restore
-		s, err = r.stateSince(ctx, justAfter(s.askedAt))
-		if err != nil {
+	r.startWatching()
+	if _, err := rule(ctx, t); err != nil {
+		return nil, cmp.Or(r.fetching.Err(), err)
+	}
+	if r.mustAwaitRepair(r.state.Load()) {
+		if err := r.checkHold(ctx); err != nil {
 			return nil, err
 		}
 	}
-	return s, r.obstacleToSealing(s)
+	s := r.state.Load()
+	if r.mustAwaitRepair(s) {
+		return nil, workloadkeys.ErrUnconfirmed
+	}
+	return s, nil
+}
+
+// checkHold finds out whether the hold of the blobs is confirmed.
+func (r *Ring) checkHold(ctx context.Context) error {
+	_, err := workload.InTurn(ctx, r.fetching, func(ctx context.Context) (*workloadkeys.Name, error) {
+		return r.fetcher.readHold(ctx, r.state.Load())
+	})
+	return err
 }
 
 // ForUnsealing implements blobkey.Cache. It needs the cluster only for a key that the Ring lacks, because a blob names its key.
@@ -223,50 +217,53 @@ func (r *Ring) ForUnsealing(ctx context.Context, constraint string, v api.Versio
 	if id.inherited != "" && r.cfg.Inheritance == nil {
 		return nil, blobkey.ErrOtherConstraint
 	}
+	r.startWatching()
 	called := time.Now()
-	return runInTurn(ctx, r, r.fetching, func(ctx context.Context) (*blobkey.Key, error) {
+	return workload.InTurn(ctx, r.fetching, func(ctx context.Context) (*blobkey.Key, error) {
 		return r.fetcher.fetchForBlob(ctx, id, v, called)
 	})
 }
 
 // NewestVersion returns the counter that a new blob would get now.
 func (r *Ring) NewestVersion(ctx context.Context) (uint64, error) {
-	s, err := r.stateForSealing(ctx, time.Now())
+	return r.NewestVersionSince(ctx, time.Now().Add(-VersionLease))
+}
+
+// NewestVersionSince returns the newest counter, by an answer to a question that began after t.
+func (r *Ring) NewestVersionSince(ctx context.Context, t time.Time) (uint64, error) {
+	s, err := r.stateBy(ctx, t, r.cfg.Session.Allowed)
 	if err != nil {
 		return 0, err
 	}
-	return s.live.Counter, nil
+	return s.Live.Counter, nil
+}
+
+// CheckRefusal is workload.Session.CheckRefusal.
+func (r *Ring) CheckRefusal(ctx context.Context, err error) error {
+	return r.cfg.Session.CheckRefusal(ctx, err)
 }
 
 // Ready returns nil, or why the Ring cannot seal. It reports the cluster's last answer, and does not wait.
 func (r *Ring) Ready() error {
-	now, reason := r.state.Load().condition()
-	if now == away && r.keyForOutage() != nil {
+	s := r.state.Load()
+	switch {
+	case r.fetching.Err() != nil:
+		return r.fetching.Err()
+	case s.Verdict != nil:
+		return s.Verdict
+	case s.Err != nil && s.sealing != nil && r.cfg.Session.MayWriteOffline():
 		return nil
+	case s.Err != nil:
+		return s.Err
+	case s.awaitsRepair():
+		return workloadkeys.ErrUnconfirmed
 	}
-	return reason
+	return nil
 }
 
 // Close ends all requests, and destroys the keys. Further calls fail with seal.ErrClosed.
 func (r *Ring) Close() {
-	r.mu.Lock()
-	r.end(seal.ErrClosed)
-	r.mu.Unlock()
-	r.running.Wait()
-	r.update(func(s *state) {
-		s.err = seal.ErrClosed
-		s.verdict = nil
-		s.dropKeys(everyKey)
-	})
-}
-
-// spawn runs work in a goroutine that Close waits for. It reports false if the Ring is closed.
-func (r *Ring) spawn(work func()) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.lifetime.Err() != nil {
-		return false
-	}
-	r.running.Go(work)
-	return true
+	r.fetching.Close()
+	r.stopObserving()
+	r.update(func(s *state) { s.dropKeys(everyKey) })
 }

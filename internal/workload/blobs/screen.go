@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -15,7 +16,7 @@ import (
 // which of those have failed. Its methods run only in the Ring's queue for key requests.
 type screen struct {
 	*Ring
-	failures allowance // of requests for a key that have failed
+	failures workload.Allowance // of requests for a key that have failed
 
 	roots    remembered[[]api.ID]
 	refusals map[keyID]remembered[error]
@@ -25,20 +26,20 @@ type screen struct {
 type remembered[T any] struct {
 	value  T
 	until  time.Time
-	policy policyState
+	policy workload.Policy
 }
 
 func remember[T any](value T, s *state, d time.Duration) remembered[T] {
-	return remembered[T]{value: value, until: time.Now().Add(d), policy: s.policyState}
+	return remembered[T]{value: value, until: time.Now().Add(d), policy: s.Policy}
 }
 
 func (m remembered[T]) holds(s *state) bool {
-	return m.policy == s.policyState && time.Now().Before(m.until)
+	return m.policy == s.Policy && time.Now().Before(m.until)
 }
 
 // check returns nil if the cluster should be asked for the key.
 func (c *screen) check(ctx context.Context, s *state, id keyID, called time.Time) (err error) {
-	hasRoom := c.failures.hasRoom()
+	hasRoom := c.failures.HasRoom()
 	if id.inherited != "" {
 		err = c.checkInheritance(ctx, id, called, hasRoom)
 	} else {
@@ -61,8 +62,8 @@ func (c *screen) checkInheritance(ctx context.Context, id keyID, called time.Tim
 	if hasRoom {
 		notBefore = called
 	}
-	if err := c.cfg.Inheritance.Check(ctx, id.inherited, justAfter(notBefore)); err != nil {
-		c.failures.take()
+	if err := c.cfg.Inheritance.Check(ctx, id.inherited, notBefore.Add(time.Nanosecond)); err != nil {
+		c.failures.Take()
 		return err
 	}
 	if id.version.Counter != 1 {
@@ -72,27 +73,27 @@ func (c *screen) checkInheritance(ctx context.Context, id keyID, called time.Tim
 }
 
 // checkCounter also returns the state that it has used.
-func (c *screen) checkCounter(ctx context.Context, s *state, counter uint64, called time.Time) (_ *state, err error) {
+func (c *screen) checkCounter(ctx context.Context, s *state, counter uint64, called time.Time) (*state, error) {
 	const maxUnseenRotations = 16 // far more than approvers can sign in a second
-	isJustAhead := counter > s.live.Counter && counter-s.live.Counter <= maxUnseenRotations
-	if isJustAhead && !s.askedAt.After(called) {
+	isJustAhead := counter > s.Live.Counter && counter-s.Live.Counter <= maxUnseenRotations
+	if isJustAhead && !s.AskedAt.After(called) {
 		// Another replica may have sealed the blob just after a rotation. So wait until the next question is allowed.
-		if pause.For(ctx, VersionLease-time.Since(s.askedAt)) != nil {
+		if pause.For(ctx, VersionLease-time.Since(s.AskedAt)) != nil {
 			return nil, context.Cause(ctx)
 		}
-		s, err = c.stateSince(ctx, justAfter(called))
-		if err != nil {
+		if _, err := c.cfg.Session.AnswerSince(ctx, called); err != nil {
 			return nil, err
 		}
+		s = c.state.Load()
 	}
 	switch {
-	case s.err != nil:
-		return nil, s.err
-	case counter > s.live.Counter:
-		return nil, noSuchVersion("the newest is %d%s", s.live.Counter, c.repairAdvice(s))
-	case counter <= s.live.Retired:
-		return nil, noSuchVersion("the approvers of the policy have retired key version %d and all before it", s.live.Retired)
-	case counter <= s.live.Disabled:
+	case s.Err != nil:
+		return nil, s.Err
+	case counter > s.Live.Counter:
+		return nil, noSuchVersion("the newest is %d%s", s.Live.Counter, c.repairAdvice(s))
+	case counter <= s.Live.Retired:
+		return nil, noSuchVersion("the approvers of the policy have retired key version %d and all before it", s.Live.Retired)
+	case counter <= s.Live.Disabled:
 		return nil, api.NewProblem(api.CodeDisabled,
 			fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", counter, c.policyID()))
 	}
@@ -100,7 +101,7 @@ func (c *screen) checkCounter(ctx context.Context, s *state, counter uint64, cal
 }
 
 func (c *screen) checkRoot(ctx context.Context, s *state, v api.Version) error {
-	if v.Generation > s.live.Generation { // the id of an own key has the generation 0 if it names its root
+	if v.Generation > s.Live.Generation { // the id of an own key has the generation 0 if it names its root
 		return noSuchVersion("the cluster has no root of generation %d", v.Generation)
 	}
 	if v.GenerationID.IsZero() { // the blob is from a cluster whose roots had no ids yet
@@ -111,7 +112,7 @@ func (c *screen) checkRoot(ctx context.Context, s *state, v api.Version) error {
 		if err != nil {
 			return err
 		}
-		c.roots = remember(cluster.GenerationIDs, s, allowancePeriod)
+		c.roots = remember(cluster.GenerationIDs, s, workload.AllowancePeriod)
 	}
 	if !slices.Contains(c.roots.value, v.GenerationID) {
 		return noSuchVersion("the cluster has no root with id %s%s", v.GenerationID, c.repairAdvice(s))
@@ -121,12 +122,12 @@ func (c *screen) checkRoot(ctx context.Context, s *state, v api.Version) error {
 
 // noteFailure records a failed request for a key. Only screened ids are remembered, because their number is bounded.
 func (c *screen) noteFailure(s *state, id keyID, err error, wasScreened bool) {
-	c.failures.take()
+	c.failures.Take()
 	switch {
 	case wasScreened && refusesVersion(err):
-		c.refusals[id] = remember(err, s, allowancePeriod)
+		c.refusals[id] = remember(err, s, workload.AllowancePeriod)
 	case wasScreened: // no answer shows when such a cause ends
-		c.refusals[id] = remember(err, s, pollInterval)
+		c.refusals[id] = remember(err, s, workload.PollInterval)
 	}
 }
 
@@ -146,7 +147,7 @@ func noSuchVersion(format string, args ...any) error {
 }
 
 func (c *screen) repairAdvice(s *state) string {
-	if s.live.Generation == api.FirstGeneration || !c.cfg.Keys.Governed() {
+	if s.Live.Generation == api.FirstGeneration || !c.cfg.Keys.Governed() {
 		return ""
 	}
 	return fmt.Sprintf(". If a recovery has lost it, the approvers run 'claviger repair %s'", c.policyID())

@@ -1,43 +1,27 @@
 package blobs
 
 import (
+	"context"
 	"maps"
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/blobkey"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // state is what a Ring knows at one moment. A published state never changes, so calls read it without a lock.
 type state struct {
-	askedAt time.Time // when the last question began; not when it ended, because the host can delay a reply
-	err     error     // why that question has failed
-	verdict error     // the refusal of this build, until the cluster allows it again
-
-	policyView           // from the last answer
-	answeredAt time.Time // when the question of that answer began
+	*workload.Standing
+	confirmedIn uint64 // the last epoch in which the hold of the blobs was found confirmed
 
 	keys    map[keyID]*entry
 	sealing *entry // the key of new blobs, or nil; it is one of keys
 }
 
-// policyView is what an answer says about the policy.
-type policyView struct {
-	policyState
-	// These are set only if the question was about the hold of the program's blobs. Only key requests may use name.
-	name        *workloadkeys.Name
-	hasReadHold bool   // a poll does not
-	oldestHeld  uint64 // the oldest version that the blobs may have; 0 if there are none
-}
-
-type policyState struct {
-	epoch       uint64
-	live        api.LiveVersions
-	unconfirmed bool
-}
+// awaitsRepair reports whether a restore may have lost something that the blobs need. Their hold can be confirmed before the policy.
+func (s *state) awaitsRepair() bool { return s.Unconfirmed && s.confirmedIn != s.Epoch }
 
 // keyID identifies a key.
 type keyID struct {
@@ -105,61 +89,50 @@ func (s *state) dropKeys(selects func(keyID) bool) {
 	}
 }
 
-// answer is the result of one question.
-type answer struct {
-	policyView
-	askedAt time.Time
-	err     error
-}
-
-// apply brings the state up to date with an answer.
-func (s *state) apply(a answer) {
-	s.askedAt = a.askedAt
-	s.err = a.err
-	if refusal.KindOf(a.err).IsVerdict() {
-		s.verdict = a.err
+// follow drops the keys that a new standing ends.
+func (s *state) follow(now *workload.Standing) {
+	before := s.Standing
+	s.Standing = now
+	if now.Verdict != nil {
 		s.dropKeys(everyKey)
 	}
-	if a.err != nil {
+	if now.Err != nil {
 		return
 	}
 
 	// After a restore, the versions can look the same as before and yet have other keys.
-	if s.sealing != nil && (a.epoch != s.epoch || a.live.Counter != s.sealing.key.Version.Counter) {
+	if s.sealing != nil && (now.Epoch != before.Epoch || now.Live.Counter != s.sealing.key.Version.Counter) {
 		s.sealing = nil
 	}
 	s.dropKeys(func(id keyID) bool {
 		if id.inherited != "" { // it ends with a version of the policy that the header does not name
-			return s.keys[id].oldestEnabled != a.oldestEnabled()
+			return s.keys[id].oldestEnabled != now.OldestEnabled()
 		}
-		return id.version.Counter < a.oldestEnabled() || id.version.Counter > a.live.Counter
+		return id.version.Counter < now.OldestEnabled() || id.version.Counter > now.Live.Counter
 	})
-	s.policyView = a.policyView
-	s.answeredAt = a.askedAt
-	s.verdict = nil
 }
 
-func (p *policyState) oldestEnabled() uint64 { return workloadkeys.SpanOf(p.live).OldestEnabled() }
-
-// condition summarizes a state for Ready and for the log.
-type condition int
-
-const (
-	ready condition = iota
-	away
-	denied
-	unconfirmed
-)
-
-// condition also returns the reason, unless the condition is ready.
-func (s *state) condition() (condition, error) {
-	switch {
-	case s.verdict != nil:
-		return denied, s.verdict
-	case s.err != nil:
-		return away, s.err
-	case s.unconfirmed:
-		return unconfirmed, workloadkeys.ErrUnconfirmed
+// observe is the Ring's observer of its Session.
+func (r *Ring) observe(now *workload.Standing) {
+	isOffline := false
+	_, after := r.update(func(s *state) {
+		s.follow(now)
+		isOffline = len(s.keys) > 0 && time.Since(s.AnsweredAt) >= r.cfg.Offline
+		if isOffline {
+			s.dropKeys(everyKey)
+		}
+	})
+	if isOffline {
+		r.cfg.Log.Error("claviger: the cluster has not answered for too long, so unsealing has stopped too", "limit", r.cfg.Offline)
 	}
-	return ready, nil
+	if now.Err != nil {
+		return
+	}
+	r.prefetchNewVersion(after)
+	if after.awaitsRepair() && r.checksHold.CompareAndSwap(false, true) {
+		r.fetching.Go(func(ctx context.Context) {
+			defer r.checksHold.Store(false)
+			_ = r.checkHold(ctx) // for Ready; a call would report the error
+		})
+	}
 }

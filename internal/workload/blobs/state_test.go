@@ -1,7 +1,6 @@
 package blobs
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"maps"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/blobkey"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -19,19 +19,28 @@ import (
 // These tests check single rules without a cluster. The generated sequences in enclave/app/apptest check the whole Ring.
 
 func newOfflineRing() *Ring {
-	cfg := Config{Keys: workloadkeys.New(nil, "POLICY:5e"), Log: slog.New(slog.DiscardHandler), Offline: OfflineLimit}
-	r := &Ring{cfg: cfg, lifetime: context.Background()}
-	r.state.Store(&state{})
+	keys := workloadkeys.New(nil, "POLICY:5e")
+	session := workload.NewSession(workload.Config{Cluster: keys})
+	cfg := Config{Keys: keys, Session: session, Log: slog.New(slog.DiscardHandler), Offline: OfflineLimit}
+	r := &Ring{cfg: cfg, fetching: session.NewQueue(nil)}
+	r.state.Store(&state{Standing: session.Current()})
 	r.fetcher = fetcher{Ring: r, screen: screen{Ring: r, refusals: map[keyID]remembered[error]{}}}
 	return r
 }
 
+// fail plays a question that has failed.
+func (r *Ring) fail(err, verdict error) *state {
+	now := *r.state.Load().Standing
+	now.Err = err
+	now.Verdict = verdict
+	r.observe(&now)
+	return r.state.Load()
+}
+
 func (r *Ring) applyVersions(newest, disabled uint64) *state {
-	a := answer{askedAt: time.Now()}
-	a.epoch = 1
-	a.live = api.LiveVersions{Generation: 2, Counter: newest, Disabled: disabled}
-	_, after := r.update(func(s *state) { s.apply(a) })
-	return after
+	policy := workload.Policy{Epoch: 1, Live: api.LiveVersions{Generation: 2, Counter: newest, Disabled: disabled}}
+	r.observe(&workload.Standing{AskedAt: time.Now(), AnsweredAt: time.Now(), Policy: policy})
+	return r.state.Load()
 }
 
 func idOfVersion(inherited string, counter uint64) keyID {
@@ -88,7 +97,7 @@ func TestKeyThatArrivesAfterAVerdictIsDiscarded(t *testing.T) {
 	r := newOfflineRing()
 	before := r.applyVersions(1, 0)
 	verdict := api.NewProblem(api.CodePolicyDenied, "the build was revoked")
-	r.update(func(s *state) { s.apply(answer{err: verdict}) })
+	r.fail(verdict, verdict)
 	if _, err := r.storeKey(before, idOfVersion("", 1)); !errors.Is(err, verdict) {
 		t.Errorf("storing the key: got %v, want the verdict", err)
 	}
@@ -103,7 +112,8 @@ func TestVerdictDestroysTheKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	after := r.noteAnswer(answer{askedAt: time.Now(), err: api.NewProblem(api.CodePolicyDenied, "the build was revoked")})
+	verdict := api.NewProblem(api.CodePolicyDenied, "the build was revoked")
+	after := r.fail(verdict, verdict)
 	if len(after.keys) > 0 {
 		t.Errorf("the ring has %d keys, want none", len(after.keys))
 	}
@@ -112,33 +122,13 @@ func TestVerdictDestroysTheKeys(t *testing.T) {
 	}
 }
 
-func TestSealingNeedsARecentQuestion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newOfflineRing()
-		s := r.applyVersions(1, 0)
-		time.Sleep(VersionLease - time.Nanosecond)
-		if !r.maySealWithoutAsking(s) {
-			t.Error("the ring must ask within its lease")
-		}
-		time.Sleep(time.Nanosecond)
-		if r.maySealWithoutAsking(s) {
-			t.Error("the ring seals after the end of its lease")
-		}
-
-		delayed := r.noteAnswer(answer{policyView: s.policyView, askedAt: time.Now().Add(-VersionLease)})
-		if r.maySealWithoutAsking(delayed) {
-			t.Error("an answer that took as long as the lease has renewed it")
-		}
-	})
-}
-
 func TestKeysEndAtTheOfflineLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newOfflineRing()
 		if _, err := r.storeKey(r.applyVersions(1, 0), idOfVersion("", 1)); err != nil {
 			t.Fatal(err)
 		}
-		keysAfterFailure := func() int { return len(r.noteAnswer(answer{askedAt: time.Now(), err: ErrNoAnswer}).keys) }
+		keysAfterFailure := func() int { return len(r.fail(workload.ErrNoAnswer, nil).keys) }
 		time.Sleep(OfflineLimit - time.Second)
 		if got := keysAfterFailure(); got != 1 {
 			t.Errorf("keys just before the limit = %d, want 1", got)
@@ -159,10 +149,10 @@ func TestScreenRemembersARefusedVersion(t *testing.T) {
 		id := idOfVersion("", 2)
 		refused := noSuchVersion("that version uses another root")
 		const wasScreened = true
-		for range allowanceSize {
+		for range workload.AllowanceSize {
 			screen.noteFailure(s, id, refused, wasScreened)
 		}
-		time.Sleep(allowancePeriod / 2)
+		time.Sleep(workload.AllowancePeriod / 2)
 		if err := screen.check(t.Context(), s, id, time.Now()); err != refused {
 			t.Errorf("the same version: got %v, want the earlier refusal", err)
 		}

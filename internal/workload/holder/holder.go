@@ -1,5 +1,5 @@
 // Package holder provides what a process needs to request keys from a cluster: the constraint that describes the running code,
-// and a client. It is separate from package platform, because key nodes need neither.
+// a client, and the waits of its start. It is separate from package platform, because key nodes need neither.
 package holder
 
 import (
@@ -14,11 +14,16 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/addressbook"
 	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/policy"
 )
 
-// Constraint returns the constraint that only the running code satisfies.
-func Constraint(ctx context.Context, tee enclave.TEE) (string, error) {
+// Constraint returns the constraint that only the running code satisfies. An SEV-SNP guest cannot identify its own code. That is no
+// error if the workload has another constraint, and the result is then empty.
+func Constraint(ctx context.Context, tee enclave.TEE, hasOther bool) (string, error) {
 	own, err := seal.Unique(ctx, tee)
+	if hasOther && errors.Is(err, policy.ErrUnknownKernel) {
+		return "", nil
+	}
 	if err != nil {
 		return "", err
 	}

@@ -11,13 +11,17 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// WaitingForException is what a process logs while IsWeakConstraint holds for the reason of its wait.
-const WaitingForException = "waiting for the cluster's operators"
-
 // IsWeakConstraint reports whether the cluster has refused a weak constraint, for which its operators have named no policy.
-func IsWeakConstraint(err error) bool {
+func IsWeakConstraint(err error) bool { return failsClause(err, api.ClauseWeakConstraint) }
+
+// NeedsException reports whether an exception of the cluster's operators would end a refusal.
+func NeedsException(err error) bool {
+	return IsWeakConstraint(err) || failsClause(err, api.ClauseFirmware)
+}
+
+func failsClause(err error, clause string) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
-	return ok && slices.ContainsFunc(problem.Failures, func(f api.Failure) bool { return f.Clause == api.ClauseWeakConstraint })
+	return ok && slices.ContainsFunc(problem.Failures, func(f api.Failure) bool { return f.Clause == clause })
 }
 
 // ExplainWeakConstraint adds both remedies to the refusal of a weak constraint, and returns any other error unchanged. The

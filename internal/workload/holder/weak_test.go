@@ -23,7 +23,7 @@ func TestRefusalOfAWeakConstraintHasTheLinesForClusterYAML(t *testing.T) {
 		t.Error("the explained error is no longer recognised")
 	}
 	var log strings.Builder
-	slog.New(slog.NewTextHandler(&log, nil)).Warn(WaitingForException, "reason", err)
+	slog.New(slog.NewTextHandler(&log, nil)).Warn(WaitingFor(err), "reason", err)
 	if want := "exceptions: {constraints: [" + entry + "]}"; !strings.Contains(log.String(), want) {
 		t.Errorf("the log is %s, want it to have %s", &log, want)
 	}

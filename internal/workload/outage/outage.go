@@ -8,11 +8,10 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/client"
 )
 
 const (
@@ -20,7 +19,8 @@ const (
 	Every = 5 * time.Second
 
 	checkTimeout      = 8 * time.Second
-	failuresForOutage = 2 // failed checks in a row, so that an election does not count as an outage
+	failuresForOutage = 2                // failed checks of the disk or the database in a row
+	clusterOutage     = 15 * time.Second // without an answer, which is longer than an election
 	diskProbeBytes    = 64 << 10
 )
 
@@ -45,7 +45,7 @@ func Watch(ctx context.Context, check func(context.Context) *readiness.Lack, rep
 		if failure != nil {
 			failed++
 		}
-		if failure != nil && failure.Part == readiness.PartRepair { // the cluster has answered, so this is no election
+		if failure != nil && failure.Part != readiness.PartDisk && failure.Part != readiness.PartDatabase { // OfStanding has waited
 			failed = failuresForOutage
 		}
 		if failed >= failuresForOutage {
@@ -57,42 +57,20 @@ func Watch(ctx context.Context, check func(context.Context) *readiness.Lack, rep
 	}
 }
 
-// Registers provides the rollback registers of one constraint.
-type Registers interface {
-	Register(name string) (*client.Register, error)
-}
-
-// Cluster checks the cluster by reading a register that is never written. Like a write, this read needs a quorum of the nodes.
-func Cluster(ctx context.Context, registers Registers, name string) *readiness.Lack {
-	r, err := registers.Register(name)
-	if err != nil {
-		return OfCluster(err)
-	}
-	// The client would repeat its request to a closed policy until the deadline.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	_, _, err = r.Read(exchange.WithFailureObserver(ctx, func(err error) {
-		if refusal.RepairOf(err) == refusal.Reopening {
-			cancel(err)
-		}
-	}))
-	return OfCluster(err)
-}
-
-// OfCluster turns the error of a register request into a readiness failure. It returns nil if err is nil. An unconfirmed
-// register is no failure either: a quorum has answered, and stores with newer receipts can write.
-func OfCluster(err error) *readiness.Lack {
+// OfStanding returns the readiness failure of a process that needs its cluster, or nil. An unconfirmed policy is no failure: a
+// quorum has answered, and stores with newer receipts can write.
+func OfStanding(s *workload.Standing) *readiness.Lack {
 	switch {
-	case err == nil:
+	case s.Verdict != nil:
+		return &readiness.Lack{Part: readiness.PartAdmission, Err: s.Verdict}
+	case s.IsClosed():
+		return &readiness.Lack{Part: readiness.PartRepair, Err: s.Err}
+	case s.Err == nil || refusal.RepairOf(s.Err) == refusal.Confirmation || time.Since(s.FailingSince) < clusterOutage:
 		return nil
-	case refusal.RepairOf(err) == refusal.Confirmation:
-		return nil
-	case refusal.RepairOf(err) == refusal.Reopening:
-		return &readiness.Lack{Part: readiness.PartRepair, Err: err}
-	case errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}):
-		return &readiness.Lack{Part: readiness.PartQuorum, Err: err}
+	case errors.Is(s.Err, &api.Problem{Code: api.CodeNoQuorum}):
+		return &readiness.Lack{Part: readiness.PartQuorum, Err: s.Err}
 	}
-	return &readiness.Lack{Part: readiness.PartCluster, Err: err}
+	return &readiness.Lack{Part: readiness.PartCluster, Err: s.Err}
 }
 
 // Disk checks that a directory is writable, by writing a file there and removing it. It does not sync the file, because a

@@ -3,7 +3,6 @@ package outage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,35 +11,37 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/readiness"
-	"github.com/claviger/claviger/internal/register"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
 
 // Watch ignores a single failed check. From the second failure in a row it reports each one, and then reports once that the outage is
-// over. A cluster that is too old counts as a failure.
+// over. The Session has already waited for the cluster.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		refused, noQuorum := errors.New("refused"), api.NewProblem(api.CodeNoQuorum, "too few")
-		answers := []error{nil, noQuorum, nil, refused, refused, noQuorum, nil, client.ErrOutdated, client.ErrOutdated}
+		parts := []string{"", "disk", "", "database", "database", "disk", "", "admission"}
 		ctx, end := context.WithCancel(t.Context())
 		defer end()
 		var reports []string
 		Watch(ctx, func(context.Context) *readiness.Lack {
-			if len(answers) == 0 {
+			if len(parts) == 0 {
 				end()
 				return nil
 			}
-			err := answers[0]
-			answers = answers[1:]
-			return OfCluster(err)
+			part := parts[0]
+			parts = parts[1:]
+			if part == "" {
+				return nil
+			}
+			return &readiness.Lack{Part: part}
 		}, func(l *readiness.Lack) {
 			if l == nil {
 				l = &readiness.Lack{Part: "nothing"}
 			}
 			reports = append(reports, l.Part)
 		})
-		if want := []string{"cluster", "quorum", "nothing", "cluster"}; !slices.Equal(reports, want) {
+		if want := []string{"database", "disk", "nothing", "admission"}; !slices.Equal(reports, want) {
 			t.Errorf("got %v, want %v", reports, want)
 		}
 	})
@@ -54,7 +55,7 @@ func TestTimeoutIsAnOutage(t *testing.T) {
 		began := time.Now()
 		Watch(ctx, func(ctx context.Context) *readiness.Lack {
 			<-ctx.Done()
-			return OfCluster(ctx.Err())
+			return &readiness.Lack{Part: readiness.PartDatabase, Err: ctx.Err()}
 		}, func(*readiness.Lack) { end() })
 		if took := time.Since(began); took != 21*time.Second {
 			t.Errorf("reported after %v; want 21s", took)
@@ -75,20 +76,31 @@ func TestDisk(t *testing.T) {
 	}
 }
 
-func TestRepairIsNoOutage(t *testing.T) {
-	if failure := OfCluster(fmt.Errorf("%w: register ready", register.ErrUnconfirmed)); failure != nil {
-		t.Errorf("an unconfirmed register gives %v, want none, because a quorum has answered", failure)
+func TestStandingNamesTheMissingPart(t *testing.T) {
+	now := time.Now()
+	long := now.Add(-clusterOutage)
+	refused := errors.New("connection refused")
+	verdict := api.NewProblem(api.CodePolicyDenied, "")
+	for name, c := range map[string]struct {
+		standing workload.Standing
+		want     string
+	}{
+		"allowed":              {workload.Standing{}, ""},
+		"an election":          {workload.Standing{Err: refused, FailingSince: now.Add(time.Hour)}, ""},
+		"silent":               {workload.Standing{Err: refused, FailingSince: long}, "cluster"},
+		"too old":              {workload.Standing{Err: client.ErrOutdated, FailingSince: long}, "cluster"},
+		"no quorum":            {workload.Standing{Err: api.NewProblem(api.CodeNoQuorum, ""), FailingSince: long}, "quorum"},
+		"closed":               {workload.Standing{Err: api.NewProblem(api.CodeClosed, ""), FailingSince: now}, "repair"},
+		"unconfirmed":          {workload.Standing{Err: api.NewProblem(api.CodeUnconfirmed, ""), FailingSince: long}, ""},
+		"revoked":              {workload.Standing{Err: verdict, Verdict: verdict}, "admission"},
+		"revoked, then silent": {workload.Standing{Err: refused, Verdict: verdict, FailingSince: long}, "admission"},
+	} {
+		got := ""
+		if failure := OfStanding(&c.standing); failure != nil {
+			got = failure.Part
+		}
+		if got != c.want {
+			t.Errorf("%s: the missing part is %q, want %q", name, got, c.want)
+		}
 	}
-	synctest.Test(t, func(t *testing.T) {
-		ctx, end := context.WithCancel(t.Context())
-		defer end()
-		began := time.Now()
-		closed := fmt.Errorf("%w; last: %w", context.DeadlineExceeded, api.NewProblem(api.CodeClosed, ""))
-		Watch(ctx, func(context.Context) *readiness.Lack { return OfCluster(closed) }, func(failure *readiness.Lack) {
-			if failure.Part != readiness.PartRepair || time.Since(began) != Every {
-				t.Errorf("a closed policy is reported as %q after %v, want repair at the first check", failure.Part, time.Since(began))
-			}
-			end()
-		})
-	})
 }

@@ -38,16 +38,8 @@ func (p *Program) newWait(peerName, peerAddress string) (await.Wait, error) {
 	if limit > 0 {
 		limit = max(limit, await.FirstTimeout) // the first attempt has its full time
 	}
-	return await.Wait{Limit: limit, Report: await.Occasionally(func(err error) {
-		switch {
-		case holder.IsQuoteFailure(err):
-			p.Log.Warn(holder.WaitingForQuote, "reason", err)
-		case holder.IsWeakConstraint(err):
-			p.Log.Warn(holder.WaitingForException, "reason", err)
-		default:
-			p.Log.Warn("waiting for "+peerName, "at", peerAddress, "reason", err)
-		}
-	})}, err
+	report := func(err error) { holder.LogWait(p.Log, peerName, peerAddress, err) }
+	return await.Wait{Limit: limit, Report: await.Occasionally(report)}, err
 }
 
 // Await calls tryOnce, and repeats it after each timeout, because the other machine may still be booting. Any other error is
@@ -61,15 +53,15 @@ func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOn
 }
 
 // AwaitQuote is holder.AwaitQuote with the program's limit and log.
-func (p *Program) AwaitQuote(ctx context.Context, tee enclave.TEE) (enclave.TEE, error) {
+func (p *Program) AwaitQuote(ctx context.Context, tee enclave.TEE, cluster *client.Client) (enclave.TEE, error) {
 	wait, err := p.newWait("", "")
 	if err != nil {
 		return nil, err
 	}
-	return holder.AwaitQuote(ctx, tee, wait)
+	return holder.AwaitQuote(ctx, wait, tee, cluster)
 }
 
-// AwaitCluster repeats a first request until the cluster answers it. It fails at once if waiting would not help, as when the nodes
+// AwaitCluster is holder.Await with the program's limit and log. It fails at once if waiting would not help, as when the nodes
 // belong to another cluster.
 func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, request func(context.Context) error) error {
 	endpoints := strings.Join(file.Endpoints, ", ")
@@ -77,25 +69,14 @@ func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, requ
 	if err != nil {
 		return err
 	}
-	wait.Temporary = holder.IsTemporary
-	err = wait.For(ctx, request)
+	err = holder.Await(ctx, wait, request)
 	switch {
-	case err == nil || ctx.Err() != nil || holder.IsQuoteFailure(err):
+	case err == nil || ctx.Err() != nil || holder.IsQuoteFailure(err) || holder.IsCurable(err):
 		return err
 	case errors.Is(err, await.ErrLimit):
 		return fmt.Errorf("%w at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", holder.ErrNoResponse, endpoints, err)
 	}
 	return p.explainLastingError(err, endpoints, file.ClusterID)
-}
-
-// AwaitException repeats a request while the cluster refuses its constraint as weak.
-func (p *Program) AwaitException(ctx context.Context, file *clusterfile.File, request func(context.Context) error) error {
-	wait, err := p.newWait("the cluster", strings.Join(file.Endpoints, ", "))
-	if err != nil {
-		return err
-	}
-	wait.Temporary = holder.IsWeakConstraint
-	return wait.For(ctx, request)
 }
 
 // explainLastingError adds a remedy to an error that is not temporary.
@@ -125,5 +106,5 @@ func (p *Program) explainLastingError(err error, endpoints string, cluster api.I
 
 // NewExplainer returns what explains the cluster's refusals of this program, whose keys are bound to a constraint.
 func NewExplainer(place *platform.Place, cluster *client.Client, constraint string) *admission.Explainer {
-	return &admission.Explainer{Cluster: cluster, TEE: place.TEE, Constraint: constraint, Approver: place.Approver}
+	return &admission.Explainer{Cluster: cluster, TEE: holder.OwnTEE(place.TEE, cluster), Constraint: constraint, Approver: place.Approver}
 }

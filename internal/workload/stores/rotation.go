@@ -22,7 +22,7 @@ import (
 //
 // Only a whole pass raises the hold. That also applies if another process has lowered it, or a recovery of the cluster has lost it.
 type Rotation struct {
-	// Keys must be refreshed by the owner: see workloadkeys.Watch.
+	// Keys must be refreshed by the owner: see workload.Session.
 	Keys workloadkeys.Source
 	// Holder returns the name under which approvers see these stores. The name must stay the same after a restart, a move to
 	// another machine, a store migration and a restore.

@@ -3,7 +3,6 @@ package workloadkeys
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
@@ -71,26 +70,3 @@ type Source interface {
 
 // ErrLowered is the error of MoveHold if the cluster has a hold on an older version.
 var ErrLowered = errors.New("another process has recorded that it needs an older key version")
-
-// watchInterval is the time that a running process may take to notice a rotation or a retirement.
-const watchInterval = 5 * time.Second
-
-// Watch refreshes the live versions of keys until ctx ends. It calls observe at once, and again after each successful refresh.
-func Watch(ctx context.Context, keys Source, observe func(Span)) {
-	observe(keys.Live())
-	ticks := time.NewTicker(watchInterval)
-	defer ticks.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks.C:
-		}
-		refreshCtx, cancel := context.WithTimeout(ctx, 2*watchInterval)
-		live, err := keys.Refresh(refreshCtx)
-		cancel()
-		if err == nil { // the readiness check reports an outage of the cluster
-			observe(live)
-		}
-	}
-}

@@ -17,7 +17,6 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -87,7 +86,8 @@ func (c *Cluster) Guest(name, lifetime string) agent.Config {
 		Log:     quiet,
 		AddHint: func(_ context.Context, err error) error { return err },
 	})
-	return agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, constraint)), Client: guest, Policy: constraint, Sealing: conn}
+	c.t.Cleanup(conn.Session.Close)
+	return agent.Config{Cluster: agent.Connected(guest, conn.PolicyKeys), Session: conn.Session, Client: guest, Policy: constraint, Sealing: conn}
 }
 
 // Allow creates the policy acme/NAME for one build, and returns its constraint.

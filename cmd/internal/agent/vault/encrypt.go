@@ -7,9 +7,11 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"slices"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/workload"
 )
 
 // A ciphertext is a random salt, followed by the output of AES-256-GCM. Several guests share a key and cannot count how often it
@@ -62,6 +64,9 @@ func (k *transitKey) messageCipher(ctx context.Context, version uint64, salt []b
 
 // encryptMessage encrypts plaintext with the given key version, or with the newest one if version is 0.
 func (k *transitKey) encryptMessage(ctx context.Context, version uint64, plaintext []byte, b binding) (object, error) {
+	if err := k.agent.AwaitWriting(ctx, time.Now().Add(-workload.Lease)); err != nil {
+		return nil, err
+	}
 	version, err := k.versionForWriting(ctx, version)
 	if err != nil {
 		return nil, err
@@ -130,7 +135,7 @@ func (k *transitKey) rewrap(ctx context.Context, o *options) (object, error) {
 	defer clear(plaintext)
 
 	// A rewrap usually follows right after a rotation, which the agent may not have seen yet.
-	if err := k.agent.Refresh(ctx); err != nil {
+	if err := k.agent.AwaitWriting(ctx, k.agent.RefreshTime()); err != nil {
 		return nil, err
 	}
 	return k.encryptMessage(ctx, version, plaintext, b)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/internal/workload"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/internal/workload/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
@@ -38,12 +39,17 @@ type fixture struct {
 	reads       int
 }
 
-func withFixture(t *testing.T, test func(w *fixture)) {
+func withFixture(t *testing.T, test func(w *fixture)) { withSealOffline(t, 0, test) }
+
+func withSealOffline(t *testing.T, sealOffline time.Duration, test func(w *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, policy: workloadkeystest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
 		w.Keys = w.policy.Keys()
-		a, err := agent.New(t.Context(), agent.Config{Cluster: w, Policy: "POLICY:1", Offline: agent.DefaultOffline, Log: slog.New(slog.NewTextHandler(&w.log, nil))})
+		log := slog.New(slog.NewTextHandler(&w.log, nil))
+		session := workload.NewSession(workload.Config{Cluster: workload.PollFunc(w.Poll), Log: log, SealOffline: sealOffline})
+		defer session.Close()
+		a, err := agent.New(t.Context(), agent.Config{Cluster: w, Session: session, Policy: "POLICY:1", Offline: agent.DefaultOffline, Log: log})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,6 +18,7 @@ import (
 // startGuest returns the Vault API of a new agent on a simulated cluster. The agent does not poll; use awaitVersion to refresh it.
 func startGuest(t *testing.T, cfg agent.Config) *fixture {
 	cfg.Cluster = agent.Connected(cfg.Client, workloadkeys.New(cfg.Client, cfg.Policy))
+	cfg.Session = nil
 	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
 	a := agenttest.Must(agent.New(t.Context(), cfg))(t)
 	return &fixture{t: t, server: &server{agent: a, token: []byte(testToken), keys: map[string]keyKind{"ec": {typ: typeP256}}}}
@@ -110,7 +111,7 @@ func TestKeyLifecycle(t *testing.T) {
 
 	running.setMinVersion(2)
 	running.wantReply(200, "", `PUT transit/keys/single/config {"min_decryption_version":2}`)
-	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "build:lost"})
+	retireFirstVersion(cluster)
 	cluster.Recover()
 	last := startGuest(t, cfg)
 	last.wantRefused(first, 400, "too old")
@@ -136,47 +137,43 @@ func TestRefusedKeyStopsNothingElse(t *testing.T) {
 	w.wantReply(404, "[]", "GET secret/data/acme/none/db")
 }
 
-// A retirement with an override leaves the key's holder at the retired counter. The agent then encrypts under the next version.
+// A retirement leaves the key's holder at the retired counter. The agent then encrypts under the next version.
 func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	for name, override := range map[string]govern.Statement{
-		"gone":             {Kind: govern.RetireKeys, Counter: 1, Gone: "program:transit/cards"},
-		"lose-data-unsafe": {Kind: govern.RetireKeys, Counter: 1, LoseDataUnsafe: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			cluster := agenttest.NewCluster(t)
-			cfg := cluster.Guest("shop", "1h")
-			holders := func(counter uint64) int {
-				reply := agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
-				return int(reply.Retirement.Holders)
-			}
-			startGuest(t, cfg).wantReply(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
-			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
-			if holders(1) != 1 {
-				t.Fatal("control: the first use has made no holder")
-			}
-			cluster.Sign("shop", override) // the data of version 1 was moved, or was a trial
-
-			guest, got := startGuest(t, cfg), httptest.NewRecorder()
-			request := httptest.NewRequest("PUT", "/v1/transit/encrypt/cards", strings.NewReader(`{"plaintext":"aGk="}`))
-			request.Header.Set("X-Vault-Token", testToken)
-			guest.server.ServeHTTP(got, request)
-			if got.Code != 200 {
-				t.Fatalf("encrypt after the override: %d %s, want 200", got.Code, got.Body)
-			}
-			decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`,
-				guest.wantReply(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
-
-			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 3}) // a year later
-			if holders(2) > 0 {
-				return
-			}
-			t.Error("ciphertext of version 2 exists, and no holder prevents the retirement of counter 2")
-			cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 2}) // without an override
-			startGuest(t, cfg).wantReply(200, "aGk=", decrypt)
-		})
+	cluster := agenttest.NewCluster(t)
+	cfg := cluster.Guest("shop", "1h")
+	holders := func(counter uint64) int {
+		reply := agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
+		return int(reply.Retirement.Holders)
 	}
+	startGuest(t, cfg).wantReply(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
+	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
+	if holders(1) != 1 {
+		t.Fatal("control: the first use has made no holder")
+	}
+	retireFirstVersion(cluster) // the data of version 1 was moved, or was a trial
+
+	guest, got := startGuest(t, cfg), httptest.NewRecorder()
+	request := httptest.NewRequest("PUT", "/v1/transit/encrypt/cards", strings.NewReader(`{"plaintext":"aGk="}`))
+	request.Header.Set("X-Vault-Token", testToken)
+	guest.server.ServeHTTP(got, request)
+	if got.Code != 200 {
+		t.Fatalf("encrypt after the override: %d %s, want 200", got.Code, got.Body)
+	}
+	decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`,
+		guest.wantReply(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
+
+	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 3}) // a year later
+	if holders(2) == 0 {
+		t.Error("ciphertext of version 2 exists, and no holder shows that")
+	}
+	startGuest(t, cfg).wantReply(200, "aGk=", decrypt)
+}
+
+func retireFirstVersion(cluster *agenttest.Cluster) {
+	cluster.Sign("shop", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1, LoseDataUnsafe: true})
 }
 
 func TestTransitWithADisabledVersion(t *testing.T) {

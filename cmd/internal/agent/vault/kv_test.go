@@ -161,7 +161,8 @@ func TestLongClusterOutage(t *testing.T) {
 	withFixture(t, func(w *fixture) {
 		w.putSecret("db", 1, "hunter2")
 		w.wantReply(200, "hunter2", "GET secret/data/db")
-		w.wantReply(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+		encrypted := w.wantReply(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":"aGk="}`)
+		decrypt := fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, encrypted["ciphertext"])
 		w.changeCluster(func() { w.unreachable = true })
 		time.Sleep(agent.DefaultOffline - time.Minute)
 		began := time.Now()
@@ -171,12 +172,12 @@ func TestLongClusterOutage(t *testing.T) {
 		if waited := time.Since(began); waited > time.Second {
 			w.t.Errorf("ten reads have waited for %s", waited)
 		}
-		w.wantReply(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+		w.wantReply(200, "aGk=", decrypt)
 		w.wantReply(503, "not available", "GET secret/data/other")
 		for _, wait := range []time.Duration{time.Minute, 45 * time.Minute} {
 			time.Sleep(wait)
 			w.wantReply(503, "has not answered for 15m", "GET secret/data/db")
-			w.wantReply(503, "has not answered for 15m", `PUT transit/encrypt/k {"plaintext":""}`)
+			w.wantReply(503, "has not answered for 15m", decrypt)
 		}
 		w.changeCluster(func() { w.unreachable = false })
 		time.Sleep(11 * time.Second)
