@@ -32,6 +32,13 @@ const (
 	checkedState      = "Ready and the log"
 	checkedDelay      = "that a delayed reply hides no change"
 	checkedRepair     = "that nothing is sealed before a repair"
+
+	checkedStream        = "that a stream of the program stops"
+	checkedAgentStream   = "that a stream of the agent stops"
+	checkedRotatedStream = "that a rotation ends a stream"
+	checkedReader        = "the pieces of an unsealing stream"
+	checkedSealer        = "that package seal stops"
+	checkedTransit       = "that transit stops"
 )
 
 // policyFacts is the cluster's true state.
@@ -127,6 +134,13 @@ func (f facts) isHealthy() bool { return f.outage == noOutage && f.allowed && !f
 
 func (m *ringModel) judgeSeal(called time.Time, version uint64) {
 	m.t.Helper()
+	m.judgeCiphertext("the program", called, version)
+	m.noteUse(version)
+}
+
+// judgeCiphertext has the rule for all new ciphertext: a single blob, a piece of a stream, its end, or a result of transit.
+func (m *ringModel) judgeCiphertext(maker string, called time.Time, version uint64) {
+	m.t.Helper()
 	for what, condition := range map[string]func(facts) bool{
 		"an outage":    func(f facts) bool { return f.outage != noOutage },
 		"a revocation": func(f facts) bool { return !f.allowed },
@@ -135,10 +149,21 @@ func (m *ringModel) judgeSeal(called time.Time, version uint64) {
 		"a restore with a loss": func(f facts) bool { return f.unconfirmed && (!m.isApp || f.newest > 1) },
 	} {
 		if m.heldFor(leaseTime, called, condition) {
-			m.fail("the program seals with version %d more than a second after %s", version, what)
+			m.fail("%s encrypts with version %d more than a second after %s", maker, version, what)
 		}
 	}
-	m.noteUse(version)
+}
+
+// judgeRefusal is like judgeRefusedSeal for the other entrances.
+func (m *ringModel) judgeRefusal(maker, check string, called time.Time, recovery time.Duration, err error) {
+	m.t.Helper()
+	if m.heldFor(recovery, called, facts.isHealthy) && recovery != never {
+		m.fail("%s fails although the cluster would serve it: %v", maker, err)
+	}
+	if errors.Is(err, errNoStableCode) {
+		m.fail("%s: %v", maker, err)
+	}
+	m.checked[check] = true
 }
 
 func (m *ringModel) noteUse(version uint64) {

@@ -34,7 +34,8 @@ var (
 
 // TestRingKeepsItsPromises checks the four promises of package blobs, on generated sequences of calls, outages, delayed replies,
 // rotations, revocations and restores. The node is real, and the time is fake. Every third sequence runs an app instead of the
-// root package. ring_model_test.go has the expectations.
+// root package. The others also have streams and a Sealer of package seal, and half of them a real agent with its streams and
+// transit. ring_model_test.go has the expectations.
 func TestRingKeepsItsPromises(t *testing.T) {
 	testtier.Long(t)
 	checked := map[string]int{}
@@ -42,8 +43,15 @@ func TestRingKeepsItsPromises(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			inFakeTime(t, func(t *testing.T, network *hostNetwork) {
 				s := newRingSequence(t, network, seed)
+				if keys, ok := s.program.(*claviger.Keys); ok {
+					s.addEntrances(keys)
+				}
+				if seed%3 == 2 && runAgent != nil {
+					s.startAgent()
+				}
 				for range 40 {
 					s.playRandomStep()
+					s.playOtherCalls()
 				}
 				for check := range s.checked {
 					checked[check]++
@@ -55,6 +63,10 @@ func TestRingKeepsItsPromises(t *testing.T) {
 		t.Logf("%d of %d sequences checked %s", checked[check], *ringSeedCount, check)
 	}
 	required := []string{checkedOutage, checkedRevocation, checkedDisabled, checkedRepair, checkedFlood, checkedState, checkedDelay}
+	required = append(required, checkedStream, checkedRotatedStream, checkedReader, checkedSealer)
+	if runAgent != nil {
+		required = append(required, checkedAgentStream, checkedTransit)
+	}
 	for _, check := range required {
 		if checked[check] == 0 && *ringSeedCount >= fixedRingSeeds {
 			t.Errorf("no sequence checked %s", check)
@@ -79,6 +91,13 @@ type ringSequence struct {
 	build   app.Config
 	program sealingProgram
 
+	otherRandom *rand.Rand  // for ring_streams_test.go, so that its calls do not change the events of a seed
+	largeBlob   []byte      // of version 1
+	entrances   []*entrance // other than the program's Seal
+	streamers   []*streamer
+	writers     []*sealingStream
+	reading     *unsealingStream // may be nil
+
 	blobs           [][]byte
 	restoreSnapshot func() // nil without a snapshot
 	atSnapshot      policyFacts
@@ -86,6 +105,7 @@ type ringSequence struct {
 
 func newRingSequence(t *testing.T, network *hostNetwork, seed uint64) *ringSequence {
 	s := &ringSequence{random: rand.New(rand.NewPCG(seed, 0)), network: network, site: New(exemptTB{t})}
+	s.otherRandom = rand.New(rand.NewPCG(seed, 1))
 	s.ringModel = newRingModel(t, seed%3 == 0)
 	s.build = app.Config{Name: "orders"}
 	s.policy = s.site.Policy(s.build)
@@ -236,13 +256,10 @@ func (s *ringSequence) delayReplies() {
 	s.wait(leaseTime) // so that the call asks the cluster
 	s.note("delay the replies to a call")
 	release := s.network.delayReplies()
-	ctx, cancel := s.callContext()
-	defer cancel()
-	called := time.Now()
-	var blob []byte
-	var err error
+	delayed := s.chooseDelayedCall()
+	var judge func()
 	var call sync.WaitGroup
-	call.Go(func() { blob, err = s.program.Seal(ctx, []byte("two chairs"), nil) })
+	call.Go(func() { judge = delayed() })
 	s.wait(100 * time.Millisecond)
 
 	if s.random.IntN(3) == 0 {
@@ -256,7 +273,7 @@ func (s *ringSequence) delayReplies() {
 	s.note("release the replies")
 	release()
 	call.Wait()
-	s.judgeCallOfSeal(called, blob, err)
+	judge()
 	s.seal()
 	s.checked[checkedDelay] = true
 }

@@ -1,0 +1,5 @@
+package apptest
+
+import "github.com/claviger/claviger/cmd/claviger-guest/inprocess"
+
+func init() { runAgent = inprocess.RunAgent }
