@@ -74,11 +74,7 @@ func New(cfg Config) (*Sealer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cache, ok := cfg.Keys.(blobkey.Cache); ok {
-		s.keys = cache
-	} else {
-		s.keys = newKeyring(&cfg, s.constraints, s.name)
-	}
+	s.keys = newKeyring(&cfg, s.constraints, s.name)
 	return s, nil
 }
 

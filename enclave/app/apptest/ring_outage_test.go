@@ -3,6 +3,7 @@ package apptest
 import (
 	"bytes"
 	"errors"
+	"io"
 	"log/slog"
 	"testing"
 	"time"
@@ -98,4 +99,33 @@ func TestSealingOfflineEndsWithWhatTheProgramKnows(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestStreamsFailWithTheErrorsOfSingleCalls(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, network *hostNetwork) {
+		s := newRingSequence(t, network, 1)
+		keys := s.program.(*claviger.Keys)
+		ctx, cancel := s.callContext()
+		stalled := mustGet(keys.Writer(ctx, io.Discard, nil))(t)
+		rotated := mustGet(keys.Writer(ctx, io.Discard, nil))(t)
+		revoked := mustGet(keys.Reader(ctx, bytes.NewReader(s.blobs[0]), nil))(t)
+		cancel()
+
+		network.setOutage(silentOutage)
+		time.Sleep(leaseTime)
+		if err := stalled.Close(); !errors.Is(err, claviger.ErrUnavailable) {
+			t.Errorf("Close in an outage = %v, want ErrUnavailable", err)
+		}
+		network.setOutage(noOutage)
+		s.policy.Rotate()
+		time.Sleep(leaseTime)
+		if err := rotated.Close(); !errors.Is(err, claviger.ErrRotated) {
+			t.Errorf("Close after a rotation = %v, want ErrRotated", err)
+		}
+		s.policy.Allow()
+		time.Sleep(revocationDelay)
+		if _, err := io.ReadAll(revoked); !errors.Is(err, claviger.ErrDenied) {
+			t.Errorf("Read after a revocation = %v, want ErrDenied", err)
+		}
+	})
 }
