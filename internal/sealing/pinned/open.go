@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/claviger/claviger/internal/await"
 	"github.com/claviger/claviger/internal/platform"
@@ -84,17 +85,17 @@ func connect(ctx context.Context, program *startup.Program, cfg Config) (*sealin
 	if err != nil {
 		return nil, errors.Join(err, place.Close())
 	}
-	conn := newConnection(place, cluster, pin.Policy, cfg.Log)
-	conn.SealOffline, _ = sealOfflineOf(pin) // ParsePin has checked it
-	return conn, nil
+	sealOffline, _ := sealOfflineOf(pin) // ParsePin has checked it
+	return newConnection(place, cluster, pin.Policy, sealOffline, cfg.Log), nil
 }
 
-func newConnection(place *platform.Place, cluster *client.Client, policy string, log *slog.Logger) *sealing.Connection {
+func newConnection(place *platform.Place, cluster *client.Client, policy string, sealOffline time.Duration, log *slog.Logger) *sealing.Connection {
 	return sealing.NewConnection(sealing.ConnectionConfig{
 		Place:        place,
 		Cluster:      cluster,
 		Policy:       policy,
 		Log:          log,
+		SealOffline:  sealOffline,
 		NewAddresses: "set CLAVIGER_ENDPOINTS",
 		AddHint:      startup.NewExplainer(place, cluster, policy).Explain,
 	})

@@ -61,7 +61,7 @@ func TestOpenDoesNotCallTemporaryFailuresInvalid(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cluster.Close()
-			conn := newConnection(place, cluster, "POLICY:"+strings.Repeat("5e", 32), quiet)
+			conn := newConnection(place, cluster, "POLICY:"+strings.Repeat("5e", 32), 0, quiet)
 			k, err := conn.Keys("orders")
 			if err != nil {
 				t.Fatal(err)
