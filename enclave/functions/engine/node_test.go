@@ -82,10 +82,10 @@ func TestEngineAgainstNode(t *testing.T) {
 	}
 }
 
-// TestCorrectedCasesMatchNode keeps the cases of loops, spread, ownKeys and surrogate pairs in the short tier.
+// TestCorrectedCasesMatchNode keeps the cases of closures, loops, spread, ownKeys and surrogate pairs in the short tier.
 func TestCorrectedCasesMatchNode(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"loops", "properties"} {
+	for _, name := range []string{"closures", "loops", "properties"} {
 		got, _ := runCases(t, name)
 		want := strings.Split(strings.TrimSuffix(readFile(t, nodeData, name+".txt"), "\n"), "\n")
 		if len(got) != len(want) {

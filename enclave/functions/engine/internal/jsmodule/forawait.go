@@ -94,6 +94,7 @@ const (
 	opIteratorCall    = 133
 	opAwait           = 138
 	opNop             = 184
+	opLeaveScope      = 186
 )
 
 // emitAsyncLoopStart replaces the loop's built-in handler, which cannot await. The new one awaits return(), ignores its

@@ -17,16 +17,19 @@ const (
 	fnIteratorClose        function = 593  // JS_IteratorClose
 	fnCopyDataProperties   function = 615  // JS_CopyDataProperties
 	fnPromiseResolve       function = 750  // js_promise_resolve
+	fnPushScope            function = 770  // push_scope
 	fnEmitOp               function = 775  // emit_op
 	fnEmitU16              function = 776  // emit_u16
 	fnEmitAtom             function = 777  // emit_atom
 	fnPromiseThen          function = 912  // perform_promise_then
 	fnIndexOfChar          function = 950  // string_indexof_char
 	fnIsStandardRegExp     function = 951  // js_is_standard_regexp
+	fnParseStatement       function = 1070 // js_parse_statement_or_decl
 	fnParseAssignExpr      function = 1074 // js_parse_assign_expr2
 	fnEmitGoto             function = 1080 // emit_goto
 	fnEmitLabel            function = 1081 // emit_label
 	fnEmitU32              function = 1093 // emit_u32
+	fnCloseScopes          function = 1097 // close_scopes
 	fnEmitU8               function = 1112 // emit_u8
 	fnEmitSourceLocAt      function = 1113 // emit_source_loc_at
 )
