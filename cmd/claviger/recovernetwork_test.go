@@ -117,7 +117,7 @@ func (s *recoverySite) requestKeys(ctx context.Context, slot string, wrote chan<
 	defer c.Close()
 	for ctx.Err() == nil {
 		limited, cancel := context.WithTimeout(ctx, 2*time.Second)
-		k, _, err := c.Key(limited, api.KeyRequest{Constraint: ordersImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		k, _, err := c.Key(limited, api.KeyRequest{Constraint: ordersImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 		cancel()
 		if err != nil {
 			continue

@@ -59,7 +59,7 @@ func createAppPolicy(w *testcluster.Cluster) api.KeyRequest {
 	document := w.Claviger("policy", "new", "ops/app", "--approver", approver.Text(), "--from-quote", "app.bin")
 	constraint := w.ApprovePolicy(approver, document)
 	harness.Eventually(w.T, func() error { return checkHasAuditTrail(w) })
-	return api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
+	return api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Newest: true}
 }
 
 func checkHasAuditTrail(w *testcluster.Cluster) error {

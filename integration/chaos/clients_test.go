@@ -200,7 +200,7 @@ func (c *caller) requestKey(cl *client.Client) {
 	defer cancel()
 	ctx, sent := l.traceAttempts(ctx)
 	o := chaosOp{client: c.id, release: true, call: l.nextTick()}
-	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: name, Purpose: "aes-256"})
+	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: name, Purpose: "aes-256", Newest: true})
 	o.ret = l.nextTick()
 	sent.mu.Lock()
 	defer sent.mu.Unlock()
@@ -244,7 +244,7 @@ func (c *caller) readLogSize(cl *client.Client) {
 	o := chaosOp{client: c.id, call: l.nextTick()}
 	barrier, first := l.traceAttempts(ctx)
 	if !*chaosBlind {
-		public, err := cl.PublicKey(barrier, api.PublicKeyRequest{Constraint: c.pool.image.Constraint(), Name: "mail", Purpose: "x25519"})
+		public, err := cl.PublicKey(barrier, api.PublicKeyRequest{Constraint: c.pool.image.Constraint(), Name: "mail", Purpose: "x25519", Newest: true})
 		if err != nil {
 			c.recordFailedRead(err)
 			return
@@ -291,7 +291,7 @@ func (c *caller) runIntruder() {
 	l := c.pool.history
 	for c.pool.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(c.pool.ctx, callTimeout)
-		_, _, err := c.pickClient().Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: "key-0", Purpose: "aes-256"})
+		_, _, err := c.pickClient().Key(ctx, api.KeyRequest{Constraint: c.pool.pickConstraint(), Name: "key-0", Purpose: "aes-256", Newest: true})
 		cancel()
 		p, refused := errors.AsType[*api.Problem](err)
 		switch {

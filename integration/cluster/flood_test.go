@@ -322,7 +322,7 @@ func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	app := newAppClients(w, 1)[0]
 	anonymous := configWithoutEvidence(w)
 	key := func() error {
-		_, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		_, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 		return err
 	}
 	var fill errgroup.Group

@@ -131,7 +131,7 @@ func (c *cloudCluster) startWriter() *counterApp {
 	must(err)
 	t.Cleanup(func() { cluster.Close() })
 	constraint := sim.App("ledger").Constraint()
-	key, _, err := cluster.Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256"})
+	key, _, err := cluster.Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256", Newest: true})
 	must(err)
 	register, err := cluster.Register(constraint, "ledger")
 	must(err)

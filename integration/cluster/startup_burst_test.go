@@ -63,7 +63,7 @@ func TestStartupBurst(t *testing.T) {
 		wg.Go(func() {
 			time.Sleep(time.Duration(i) * time.Second / time.Duration(len(apps))) // spreads the requests over one second
 			start := time.Now()
-			_, _, errs[i] = app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256"})
+			_, _, errs[i] = app.Key(t.Context(), api.KeyRequest{Constraint: workloadtest.OrdersImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 			took[i] = time.Since(start)
 		})
 	}

@@ -123,7 +123,7 @@ func (s *site) requestKeyWithClient(ctx context.Context, constraint string) []by
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	key, _, err := s.newClient(tee).Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+	key, _, err := s.newClient(tee).Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Newest: true})
 	if err != nil {
 		s.t.Fatal(err)
 	}

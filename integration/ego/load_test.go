@@ -86,7 +86,7 @@ func (s *site) requestKeyAsApp(ctx context.Context, i int) error {
 		return err
 	}
 	defer c.Close()
-	if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: image.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+	if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: image.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 		return fmt.Errorf("app %d: %w", i, err)
 	}
 	return nil

@@ -145,7 +145,7 @@ func openStores(ctx context.Context, o *hostConfig) ([]*persist.Map, error) {
 		return nil, err
 	}
 	constraint := sim.App("ledger").Constraint()
-	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256"})
+	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256", Newest: true})
 	if err != nil {
 		return nil, err
 	}

@@ -51,7 +51,7 @@ func (s *faultCluster) keyCallers() (callers []steadyCaller) {
 	world, want := s.simWorld(), s.DeriveKey("laptop")
 	file, err := clusterfile.Read(s.filePath("cluster.json"))
 	s.requireNoError(err)
-	request := api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}
+	request := api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	body, err := json.Marshal(request)
 	s.requireNoError(err)
 	for node := range s.addresses {

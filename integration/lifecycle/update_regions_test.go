@@ -93,7 +93,7 @@ func (s *faultCluster) gapAfterLeaderPause(c *client.Client) (longest time.Durat
 	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); {
 		ctx, cancel := context.WithTimeout(s.T.Context(), 90*time.Second)
 		began := time.Now()
-		if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}); ctx.Err() == nil {
+		if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); ctx.Err() == nil {
 			s.requireNoError(err)
 		}
 		cancel()

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-var keyRequest = api.KeyRequest{Constraint: appImage.Constraint(), Name: "db/main", Purpose: "aes-256"}
+var keyRequest = api.KeyRequest{Constraint: appImage.Constraint(), Name: "db/main", Purpose: "aes-256", Newest: true}
 
 func TestKey(t *testing.T) {
 	inSite(t, func(s *site) {
@@ -52,7 +52,7 @@ func TestPublicCalls(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.startNode("a:1")
 		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
-		public, err := c.PublicKey(s.Context(), api.PublicKeyRequest{Constraint: keyRequest.Constraint, Name: "mail", Purpose: "x25519"})
+		public, err := c.PublicKey(s.Context(), api.PublicKeyRequest{Constraint: keyRequest.Constraint, Name: "mail", Purpose: "x25519", Newest: true})
 		if err != nil || !bytes.Equal(public.PublicKey, keyBytes) {
 			s.Errorf("public key: got %v, want the node's key", err)
 		}

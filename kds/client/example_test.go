@@ -49,7 +49,7 @@ func Example() {
 		Constraint: "S:0c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190 PROD:1 REVOKE:2",
 		Name:       "orders/db",
 		Purpose:    "aes-256",
-		Version:    api.Version{Generation: 1, Counter: 1}, // without it, a recovery of the cluster changes the key
+		Version:    api.Version{Generation: 1, Counter: 1}, // the same key after every recovery of the cluster
 	})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		for _, f := range p.Failures {

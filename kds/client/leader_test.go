@@ -85,7 +85,7 @@ func newRouteTest(s *site, changes ...func(*Config)) *routeTest {
 func (r *routeTest) requestKey(timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	_, _, err := r.keys.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "k", Purpose: "aes-256"})
+	_, _, err := r.keys.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "k", Purpose: "aes-256", Newest: true})
 	return err
 }
 

@@ -31,7 +31,7 @@ func noMembers(c *Config) { c.NoMembers = true }
 func (s *site) askPublicKey(c *Client) error {
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 	defer cancel()
-	_, err := c.PublicKey(ctx, api.PublicKeyRequest{Constraint: appImage.Constraint(), Name: "k", Purpose: "x25519"})
+	_, err := c.PublicKey(ctx, api.PublicKeyRequest{Constraint: appImage.Constraint(), Name: "k", Purpose: "x25519", Newest: true})
 	return err
 }
 

@@ -97,7 +97,7 @@ func (s *site) anyMember() {
 	if reply, err := c.Operate(t.Context(), api.AdminRequest{Statement: raw}); err != nil || reply.Index != 9 {
 		t.Errorf("submitting: got %+v, %v; want index 9", reply, err)
 	}
-	if k, _, err := c.Key(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, ErrConfig) || !k.IsZero() {
+	if k, _, err := c.Key(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); !errors.Is(err, ErrConfig) || !k.IsZero() {
 		t.Errorf("a key: got %v, want ErrConfig and no key", err)
 	}
 	if _, err := c.Attest(t.Context(), api.AttestRequest{Quote: []byte{1}}); !errors.Is(err, ErrConfig) {

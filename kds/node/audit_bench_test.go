@@ -29,7 +29,7 @@ func newTrailSite(b *testing.B, slots ...string) *trailSite {
 	s := &trailSite{site: newSite(b), app: imageOn(enclave.Kind(*trailTEE), appImage)}
 	s.startNodes(slots...)
 	s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.ReleaseQuotas{Machine: 1e9, Binding: 1e9, Constraints: 1e9})
-	s.request = api.KeyRequest{Constraint: s.createPolicy(s.awaitLeader(), "orders", "", s.app), Name: "db", Purpose: "aes-256"}
+	s.request = api.KeyRequest{Constraint: s.createPolicy(s.awaitLeader(), "orders", "", s.app), Name: "db", Purpose: "aes-256", Newest: true}
 	return s
 }
 

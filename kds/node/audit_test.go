@@ -24,7 +24,7 @@ func (s *site) auditedPolicy() (api.KeyRequest, api.AuditRequest) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return api.KeyRequest{Constraint: policy.Governed(id).String(), Name: "db", Purpose: "aes-256"},
+	return api.KeyRequest{Constraint: policy.Governed(id).String(), Name: "db", Purpose: "aes-256", Newest: true},
 		api.AuditRequest{Statement: string(text), Signature: governtest.New(1).Sign(govern.Namespace, text), Policy: id}
 }
 

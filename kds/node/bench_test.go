@@ -173,7 +173,7 @@ func BenchmarkCrowd(b *testing.B) {
 			wg.Go(func() {
 				time.Sleep(time.Duration(i) * time.Second / appCount)
 				start := time.Now()
-				_, _, errs[i] = c.Key(b.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+				_, _, errs[i] = c.Key(b.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 				took[i] = time.Since(start)
 			})
 		}

@@ -36,7 +36,7 @@ func TestABurstOfReleasesCanBePublished(t *testing.T) {
 		for range 200 {
 			callers.Go(func() {
 				for range 100 {
-					if _, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+					if _, _, err := app.Key(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 						t.Error(err)
 						return
 					}

@@ -60,7 +60,7 @@ func loseFollowerUnderBusyClients(t *testing.T, noMembers bool) {
 			running.Go(func() {
 				served := false
 				for ; time.Now().Before(end); time.Sleep(pause) {
-					_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+					_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 					served = served || err == nil
 				}
 				if !served {

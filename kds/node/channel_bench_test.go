@@ -41,7 +41,7 @@ func BenchmarkNewChannel(b *testing.B) {
 		}
 		return c.Close()
 	}
-	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	scenes := map[string]func() error{
 		"cryptography": bareCryptography(b),
 		"channel":      func() error { return openAndClose(newProcess()) },

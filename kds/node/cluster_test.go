@@ -159,7 +159,7 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), slow*4*time.Second)
 		defer cancel()
 		start := time.Now()
-		k, _, err := s.newAppClient(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		k, _, err := s.newAppClient(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 		if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !k.IsZero() {
 			t.Fatalf("without a quorum: key %v, error %v, want no key and CodeNoQuorum", !k.IsZero(), err)
 		}

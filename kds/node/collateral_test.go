@@ -330,7 +330,7 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if _, _, err := s.newAppClient(leader.APIAddr(), good.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+	if _, _, err := s.newAppClient(leader.APIAddr(), good.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 		t.Errorf("the cluster does not go on: %v", err)
 	}
 }

@@ -140,7 +140,7 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 		got, err = postKeyRequest(t, app.newHTTPClient(own), url, byKey)
 		return err == nil
 	})
-	key, reply, err := s.newAppClient(n.APIAddr()).Key(t.Context(), api.KeyRequest{Constraint: byKey, Name: "db", Purpose: "aes-256"})
+	key, reply, err := s.newAppClient(n.APIAddr()).Key(t.Context(), api.KeyRequest{Constraint: byKey, Name: "db", Purpose: "aes-256", Newest: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -94,7 +94,7 @@ func TestClientBehindALoadBalancer(t *testing.T) {
 		failed := 0
 		for ; failed < 20; failed++ {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 			cancel()
 			if err == nil {
 				break

@@ -82,7 +82,7 @@ func TestRemovalOfAnOldMemberLetsTheClusterServe(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 		wantUpgradeStep("a key", err)
 		wantUpgradeStep("readiness", leader.checkReadiness(t.Context()))
 		cluster, err := c.Cluster(t.Context())

@@ -184,7 +184,7 @@ func (s *migrationSite) allVote() bool {
 func (s *migrationSite) getsKey(c *client.Client) bool {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Second)
 	defer cancel()
-	_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+	_, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 	if err != nil {
 		s.t.Logf("no key: %v", err)
 	}

@@ -116,7 +116,7 @@ func (l *load) requestKey(ctx context.Context, c *client.Client, wait time.Durat
 	limited, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	start := time.Now()
-	k, _, err := c.Key(limited, api.KeyRequest{Constraint: l.constraint, Name: "db", Purpose: "aes-256"})
+	k, _, err := c.Key(limited, api.KeyRequest{Constraint: l.constraint, Name: "db", Purpose: "aes-256", Newest: true})
 	k.Destroy()
 	if ctx.Err() != nil {
 		return // cut off by the end of the test, not by the cluster

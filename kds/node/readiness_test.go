@@ -153,7 +153,7 @@ func TestFollowerWithAWrongClockAnswersBusy(t *testing.T) {
 		s.mustGetKey(follows)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, _, err := alone.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
+		if _, _, err := alone.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
 			t.Errorf("the node with the wrong clock says: %v, want api.CodeBusy", err)
 		}
 		clock.advanceDays(-40)
@@ -201,7 +201,7 @@ func TestDenialForExpiryNeedsAMajorityOfClocks(t *testing.T) {
 				}
 				for slot, want := range c.want {
 					ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-					_, _, err := clients[slot].Key(ctx, api.KeyRequest{Constraint: appImage.Constraint() + " EXPIRE:P2D", Name: "db", Purpose: "aes-256"})
+					_, _, err := clients[slot].Key(ctx, api.KeyRequest{Constraint: appImage.Constraint() + " EXPIRE:P2D", Name: "db", Purpose: "aes-256", Newest: true})
 					cancel()
 					if (want == "" && err != nil) || (want != "" && !errors.Is(err, &api.Problem{Code: want})) {
 						t.Errorf("node %s says %v, want %q", slot, err, want)

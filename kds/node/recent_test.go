@@ -61,7 +61,7 @@ func TestRecentOfANode(t *testing.T) {
 	n := s.startNodes("a")[0]
 	c := s.newAppClient(s.apiEndpoints()...)
 	s.mustGetKey(c)
-	other := api.KeyRequest{Constraint: "C:" + strings.Repeat("ab", 32), Name: "other", Purpose: "aes-256"}
+	other := api.KeyRequest{Constraint: "C:" + strings.Repeat("ab", 32), Name: "other", Purpose: "aes-256", Newest: true}
 	if _, _, err := c.Key(t.Context(), other); err == nil {
 		t.Fatal("the key of other code was released")
 	}

@@ -33,7 +33,7 @@ func TestRecordIdentifiesTheBuildOnEveryPlatform(t *testing.T) {
 		seen := map[string]bool{}
 		for _, image := range images {
 			c := s.clientOf(s.launchEnclave("machine-"+string(image.Kind), image), s.apiEndpoints()...)
-			_, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: image.Recommended(), Name: "db", Purpose: "aes-256"})
+			_, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: image.Recommended(), Name: "db", Purpose: "aes-256", Newest: true})
 			if err != nil {
 				t.Fatalf("%+v: %v", image, err)
 			}

@@ -401,7 +401,7 @@ func TestOldEpochBehindAPartition(t *testing.T) {
 		behind := l.clientAt(2, lead.APIAddr())
 		ctx, cancel := context.WithTimeout(t.Context(), slow*5*time.Second)
 		defer cancel()
-		_, _, err := behind.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		_, _, err := behind.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 		if !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
 			t.Errorf("a client of epoch 2 at the old leader: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}

@@ -196,7 +196,7 @@ func (l *recoverySite) keyOf(c *client.Client, generation uint64) ([]byte, api.K
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), waitTimeout)
 	defer cancel()
-	req := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	req := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	if generation > 0 {
 		req.Version = api.Version{Generation: generation, Counter: 1}
 	}

@@ -206,7 +206,7 @@ func testPlannedStop(t *testing.T) {
 	finals := l.awaitFinals()
 	ctx, cancel := context.WithTimeout(t.Context(), slow*3*time.Second)
 	defer cancel()
-	if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err == nil {
+	if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err == nil {
 		t.Error("a key after the end of the epoch")
 	}
 	dead := l.crashAll()

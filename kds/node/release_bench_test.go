@@ -56,7 +56,7 @@ func BenchmarkRelease(b *testing.B) {
 	s := newSite(b)
 	s.startNodes("a", "b", "c")
 	leader := s.awaitLeader()
-	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	verify := s.newPeerVerifier()
 	var open []*rawClient // of this scene: a node takes only so many connections from one address
 	keep := func(v *rawClient) *rawClient { open = append(open, v); return v }
@@ -327,7 +327,7 @@ func BenchmarkPolicies(b *testing.B) {
 	s := newSite(b)
 	s.startNodes("a", "b", "c")
 	leader, verify := s.awaitLeader(), s.newPeerVerifier()
-	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	var ids []api.ID
 	round := func(name string, request func() api.KeyRequest) {
 		for _, callers := range []int{1, 16, 256} {

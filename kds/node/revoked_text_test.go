@@ -67,7 +67,7 @@ func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 			clock.advanceDays(40)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+			if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 				t.Errorf("a list of %q at one node ends the call (a verdict: %t): %v, want no error", name, refusal.KindOf(err).IsVerdict(), err)
 			}
 		})

@@ -89,7 +89,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 	for range 32 { // the log of any cluster that has served for a while
 		apps.Go(func() {
 			for range api.MaxLeaves / 32 {
-				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 					t.Error(err)
 					return
 				}
@@ -231,7 +231,7 @@ func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 	for range 32 { // the log of any cluster that has served for a while
 		apps.Go(func() {
 			for range api.MaxLeaves / 32 {
-				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}); err != nil {
 					t.Error(err)
 					return
 				}
@@ -330,7 +330,7 @@ func TestOnlyAPolicyExemptsAConnectionFromEviction(t *testing.T) {
 			return dial(ctx, network, addr)
 		})
 		app := &rawClient{&http.Client{Transport: counted.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
-		req := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
+		req := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Newest: true}
 		if _, err := app.requestKey(t.Context(), req); (err != nil) != (constraint == foreign) {
 			t.Fatalf("key request for %s: %v, want only the foreign policy to refuse", constraint, err)
 		}

@@ -126,7 +126,7 @@ func BenchmarkSecrets(b *testing.B) {
 				app := s.newAppClient(address)
 				defer app.Close()
 				keys[i] = func() error {
-					_, _, err := app.Key(b.Context(), api.KeyRequest{Constraint: constraint, Name: name(), Purpose: "aes-256"})
+					_, _, err := app.Key(b.Context(), api.KeyRequest{Constraint: constraint, Name: name(), Purpose: "aes-256", Newest: true})
 					return err
 				}
 				secrets[i] = func() error {

@@ -147,7 +147,7 @@ func TestFrameClientsFailOverWhenTheLeaderStops(t *testing.T) {
 	s := newSite(t)
 	s.startNodes("a", "b", "c")
 	leader, verify := s.awaitLeader(), s.newPeerVerifier()
-	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	var want []byte
 	for name, v := range map[string]*rawClient{"HTTP/2": s.newHTTP2Client(leader.APIAddr(), verify), "frames": s.newFramesClient(leader.APIAddr(), verify)} {
 		reply, err := v.requestKey(t.Context(), request)
@@ -265,7 +265,7 @@ func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 	s := newSite(t)
 	s.startNodes("a", "b", "c")
 	s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.ReleaseQuotas{Machine: 3, Binding: 3, Constraints: 3})
-	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
+	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true}
 	ours := inline
 	ours.Constraint = s.createPolicy(s.awaitLeader(), "orders", "")
 	verify := s.newPeerVerifier()

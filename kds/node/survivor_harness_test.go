@@ -109,7 +109,7 @@ func (l *recoverySite) expectFenced(n *runningNode) {
 	}
 	ctx, cancel := context.WithTimeout(l.t.Context(), slow*5*time.Second)
 	defer cancel()
-	_, _, err := l.newAppClient(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+	_, _, err := l.newAppClient(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 	if !errors.Is(err, &api.Problem{Code: api.CodeEnded}) || (!n.replica.machine.View().Ended && !strings.Contains(err.Error(), "stopped this node for a recovery")) {
 		l.t.Errorf("a client of a stopped survivor: %v, want CodeEnded with the reason", err)
 	}

@@ -48,7 +48,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 			defer c.Close()
 			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
-			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Newest: true})
 			return err
 		}
 		// The strict apps require an up-to-date TCB. The patient app accepts an outdated one, and so do the operators,

@@ -81,7 +81,7 @@ func BenchmarkCosts(b *testing.B) {
 	report("poll", requests, s.measureCost(func() { inParallel(requests, count, poll) }))
 
 	release := func(i int) {
-		key, _, err := clients[i%count].Key(b.Context(), api.KeyRequest{Constraint: policies[i%count], Name: "db", Purpose: "aes-256", Held: true})
+		key, _, err := clients[i%count].Key(b.Context(), api.KeyRequest{Constraint: policies[i%count], Name: "db", Purpose: "aes-256", Held: true, Newest: true})
 		panicOnError(err)
 		key.Destroy()
 	}

@@ -49,7 +49,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 	getKey := func(i int, timeout time.Duration) error {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
-		_, _, err := clients[i%len(clients)].Key(ctx, api.KeyRequest{Constraint: policies[i%len(clients)], Name: "db", Purpose: "aes-256", Held: true})
+		_, _, err := clients[i%len(clients)].Key(ctx, api.KeyRequest{Constraint: policies[i%len(clients)], Name: "db", Purpose: "aes-256", Held: true, Newest: true})
 		return err
 	}
 	getKeys := func(count int) { inParallel(count, 256, func(i int) { panicOnError(getKey(i, waitTimeout)) }) }

@@ -107,7 +107,8 @@ func (d *demo) requestAppKey(ctx context.Context, machine string, outOfDate bool
 		return secret.Key{}, api.KeyReply{}, err
 	}
 	defer c.Close()
-	return c.Key(ctx, api.KeyRequest{Constraint: appConstraint(), Name: "db", Purpose: "aes-256"})
+	version := api.Version{Generation: 1, Counter: 1}
+	return c.Key(ctx, api.KeyRequest{Constraint: appConstraint(), Name: "db", Purpose: "aes-256", Version: version})
 }
 
 func (d *demo) sealOnA(ctx context.Context) ([]string, error) {

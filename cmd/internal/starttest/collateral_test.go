@@ -82,7 +82,7 @@ func TestStartingWorkloadsBringRevocationsToAnOfflineCluster(t *testing.T) {
 		c, err := holder.Client(p)
 		s.check(err)
 		defer c.Close()
-		_, _, err = c.Key(t.Context(), api.KeyRequest{Constraint: image.Constraint(), Name: "db/main", Purpose: "aes-256"})
+		_, _, err = c.Key(t.Context(), api.KeyRequest{Constraint: image.Constraint(), Name: "db/main", Purpose: "aes-256", Newest: true})
 		return err
 	}
 	broken, withoutSource := s.place("broken", image, nil)

@@ -274,7 +274,7 @@ func TestRootIDIsThatOfTheKey(t *testing.T) {
 	cfg.Policy = p.Constraint()
 	p.Rotate()
 	a := site.Machine("m").Start(cfg).App
-	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256"}
+	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256", Newest: true}
 	before, reply, err := a.Cluster.Key(ctx, request)
 	mustSucceed(t, err)
 	request.Version, request.Root = reply.Version, reply.Root
@@ -316,7 +316,7 @@ func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 	p := site.Policy(cfg)
 	cfg.Policy = p.Constraint()
 	first := site.Machine("m").Start(cfg)
-	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256", Version: api.Version{Generation: api.FirstGeneration}}
+	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256", Version: api.Version{Generation: api.FirstGeneration}, Newest: true}
 	_, ofFirstRoot, err := first.App.Cluster.Key(ctx, request)
 	mustSucceed(t, err)
 	first.Stop()

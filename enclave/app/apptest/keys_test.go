@@ -137,7 +137,7 @@ func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	old.Policy, patched.Policy = p.Constraint(), p.Constraint()
 
 	running := site.Machine("m").Start(old)
-	known, _, err := running.App.Cluster.Key(ctx, api.KeyRequest{Constraint: old.Policy, Name: "vault/key/db2", Purpose: "aes-256"})
+	known, _, err := running.App.Cluster.Key(ctx, api.KeyRequest{Constraint: old.Policy, Name: "vault/key/db2", Purpose: "aes-256", Newest: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -174,6 +174,7 @@ func KeyRequest(runtime string) api.PublicKeyRequest {
 		Name:       wire.KeyInvoke,
 		Purpose:    "x25519",
 		Version:    api.Version{Generation: api.FirstGeneration},
+		Newest:     true, // the host accepts every enabled version
 	}
 }
 

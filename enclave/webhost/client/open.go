@@ -95,6 +95,7 @@ func KeyRequest(app, policy string) api.PublicKeyRequest {
 		Name:       app + "/letters",
 		Purpose:    "x25519",
 		Version:    api.Version{Generation: api.FirstGeneration},
+		Newest:     true, // the app accepts every enabled version
 	}
 }
 

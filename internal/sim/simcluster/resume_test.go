@@ -45,7 +45,7 @@ func (p *testCluster) useAndStop() (kept struct {
 }) {
 	ctx, app := p.t.Context(), sim.App("app")
 	c := must(p.Client(must(must(p.World.Machine("laptop")).Launch(app))))
-	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: app.Constraint(), Name: "db", Purpose: "aes-256"})
+	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: app.Constraint(), Name: "db", Purpose: "aes-256", Newest: true})
 	register := must(c.Register(app.Constraint(), "store"))
 	if version, _, failed := register.Read(ctx); errors.Join(err, failed) != nil || version != p.swaps {
 		p.t.Fatalf("after %d swaps the register is at %d: %v", p.swaps, version, errors.Join(err, failed))

@@ -32,6 +32,7 @@ func ForNewData(ctx context.Context, source Source, req api.KeyRequest) (secret.
 func ForCounter(ctx context.Context, source Source, req api.KeyRequest, counter uint64) (secret.Key, api.KeyReply, error) {
 	req.Version = api.Version{Counter: counter}
 	req.Root = api.ID{}
+	req.Newest = true // the caller stores the version of the reply
 	if !strings.HasPrefix(req.Constraint, "POLICY:") {
 		return source.Key(ctx, req)
 	}

@@ -69,7 +69,7 @@ func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	must[uint64](t)(s.policy.ForWriting(ctx, "cards"))
 	unheld := func() error {
-		_, _, err := s.client.Key(ctx, api.KeyRequest{Constraint: s.policy.Constraint(), Name: "blobs", Purpose: "aes-256"})
+		_, _, err := s.client.Key(ctx, api.KeyRequest{Constraint: s.policy.Constraint(), Name: "blobs", Purpose: "aes-256", Newest: true})
 		return err
 	}
 	s.mustSucceed(unheld(), s.changeVersions(govern.RotateKeys, 2, false), unheld())

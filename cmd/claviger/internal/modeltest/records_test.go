@@ -101,6 +101,7 @@ func (x exactClient) requestKey(cluster *client.Client, e *entry) ([]byte, error
 	wl := x.wl
 	key, reply, err := cluster.Key(wl.w.callContext(), api.KeyRequest{
 		Constraint: wl.configuredPolicy(), Name: wl.name, Purpose: wl.keys[0].purpose, Version: api.Version{Generation: api.FirstGeneration, Counter: e.version.Counter}, Root: e.root,
+		Newest: true, // for a new entry
 	})
 	e.version, e.root = api.Version{Generation: api.FirstGeneration, Counter: reply.Version.Counter}, reply.Root
 	return revealKey(key, err)

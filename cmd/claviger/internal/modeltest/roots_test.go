@@ -127,7 +127,7 @@ func inWorld(t *testing.T, name string, scene func(*world, *workload)) {
 func (wl *workload) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
 	wl.withClient(func(cluster *client.Client) {
 		var err error
-		key, reply, err = cluster.Key(wl.w.callContext(), api.KeyRequest{Constraint: wl.keyConstraint(), Name: wl.keys[0].name, Purpose: wl.keys[0].purpose, Held: true})
+		key, reply, err = cluster.Key(wl.w.callContext(), api.KeyRequest{Constraint: wl.keyConstraint(), Name: wl.keys[0].name, Purpose: wl.keys[0].purpose, Held: true, Newest: true})
 		failOnError(err)
 	})
 	return key, reply

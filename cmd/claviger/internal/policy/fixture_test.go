@@ -144,7 +144,7 @@ func (s *testCluster) obtainKey(image string) error {
 	c, err := s.nodes.Client(launched.TEE)
 	s.failOnError(err)
 	defer c.Close()
-	_, _, err = c.Key(s.t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "raw/32"})
+	_, _, err = c.Key(s.t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "raw/32", Newest: true})
 	return err
 }
 

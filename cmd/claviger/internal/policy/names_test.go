@@ -150,7 +150,7 @@ func TestRecordedIDCanBeRevoked(t *testing.T) {
 		s.failOnError(err)
 		defer c.Close()
 		constraint := strings.TrimSpace(string(s.expectExit(0, "policy show acme/shop --constraint")))
-		_, reply, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "raw/32"})
+		_, reply, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "raw/32", Newest: true})
 		s.failOnError(err)
 		record, err := api.ParseRecord(reply.Receipt.Record)
 		s.failOnError(err)

@@ -125,7 +125,7 @@ func TestLostPolicyIsNotGivenAnAllClear(t *testing.T) {
 
 		c := s.workloadClient("new")
 		defer c.Close()
-		_, _, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: s.policyConstraint(), Name: "db", Purpose: "raw/32"})
+		_, _, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: s.policyConstraint(), Name: "db", Purpose: "raw/32", Newest: true})
 		if err == nil || !strings.Contains(err.Error(), hint) {
 			s.t.Errorf("request a key of the lost policy: %v, want the advice %q", err, hint)
 		}

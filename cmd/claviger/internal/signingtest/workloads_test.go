@@ -99,7 +99,7 @@ func (w *world) askForEverything(name string) (obtained []access) {
 	}
 	for version := 1; version <= min(w.model.truth.counter, highestNumber); version++ {
 		ask("key", func(ctx context.Context) (int, error) {
-			request := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Version: api.Version{Counter: uint64(version)}}
+			request := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Version: api.Version{Counter: uint64(version)}, Newest: true}
 			_, _, err := running.client.Key(ctx, request)
 			return version, err
 		})

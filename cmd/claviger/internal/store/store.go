@@ -89,6 +89,7 @@ func (f *storeFlags) withStore(ctx context.Context, path string, do func(context
 	defer c.Close()
 
 	request := f.key.Request()
+	request.Newest = true // the store is only read, and refuses a wrong key
 	m, err := f.openStore(ctx, c, path, request)
 	if errors.Is(err, persist.ErrWrongKey) && f.cluster.IsDev() && !namesGeneration(request.Version) {
 		// Up to release 0.8.0, each start of 'claviger dev' added a root generation, so try the keys of the earlier

@@ -163,7 +163,7 @@ func TestRevokedBuildOrPlatformLosesItsFiles(t *testing.T) {
 
 	Must(c.nodes.World.Machine("bank"))(t).Revoke()
 	cfg := c.Guest("news", "1h") // its evidence delivers the new revocation list
-	if _, _, err := cfg.Client.Key(t.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "k", Purpose: "aes-256"}); err != nil {
+	if _, _, err := cfg.Client.Key(t.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "k", Purpose: "aes-256", Newest: true}); err != nil {
 		t.Fatal(err)
 	}
 	t.Log("after a revocation:", bank())

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-var request = api.KeyRequest{Constraint: sim.App("app").Constraint(), Name: "db", Purpose: "aes-256"}
+var request = api.KeyRequest{Constraint: sim.App("app").Constraint(), Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1, Counter: 1}}
 
 func main() {
 	config := readConfig(os.Args[1])
