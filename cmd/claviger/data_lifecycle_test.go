@@ -113,7 +113,7 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 
 	s.recordComment("The key is rotated: new data gets a new one, and old data keeps its own.")
 	run(0, "key", "rotate", "acme/orders", "--key", "erin", "--key", "frank")
-	if bytes.Equal(derive(0, "server", "2"), derive(0, "server", "2", "--key-version", "1")) {
+	if bytes.Equal(derive(0, "server", "2", "--key-version", "2"), derive(0, "server", "2", "--key-version", "1")) {
 		t.Error("the rotation has not changed the key")
 	}
 	wantDecrypts(derive(0, "server", "2", "--key-version", "1"))

@@ -286,7 +286,7 @@ func (s *site) compareSomeKeys(want *clusterCase, weak bool) (breaks []string) {
 func (s *site) compareKeys(want *clusterCase) []string {
 	breaks := s.compareSomeKeys(want, false)
 	epoch := want.epochAfterRecovery()
-	if err := s.refused("key", "derive", "--sim", "world.json", "--machine", "app", "--image", "thief", "--name", "db", "--purpose", "aes-256", "--constraint", orders); err != nil {
+	if err := s.refused("key", "derive", "--sim", "world.json", "--machine", "app", "--image", "thief", "--name", "db", "--purpose", "aes-256", "--constraint", orders, "--generation", "1"); err != nil {
 		breaks = append(breaks, err.Error())
 	}
 	var status struct {

@@ -330,7 +330,7 @@ func (s *site) useReleaseQuota() error {
 	if err := s.claviger(nil, signed(lowerQuotas, "operator.key")...); err != nil {
 		return err
 	}
-	if _, err := s.key("derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"); err != nil {
+	if _, err := s.key("derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256", "--generation", "1"); err != nil {
 		return err
 	}
 	return s.until("cluster status has release_use", "a", func() bool {

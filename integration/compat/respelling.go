@@ -66,6 +66,10 @@ func (r reading) forCheckout() (_ reading, exists bool) {
 		return waitingRevocationIsFinished, true
 	}
 	switch commandIn(r.Args) {
+	case "claviger key derive": // without a policy, it needs a generation after the check's recovery
+		if !slices.ContainsFunc(r.Args, func(arg string) bool { return arg == "--generation" || strings.HasPrefix(arg, "POLICY:") }) {
+			r.Args = slices.Concat(r.Args, []string{"--generation", "1"})
+		}
 	case "claviger run":
 		if at := slices.Index(r.Args, "--timeout"); r.Refused && at >= 0 { // it waits for a closed policy until then
 			r.Args = slices.Concat(r.Args[:at+1], []string{closedWait}, r.Args[at+2:])

@@ -108,7 +108,7 @@ func (s *site) useRestoredCluster(want *clusterCase, g guest) error {
 	}
 	want.Guest = g
 	args := []string{"derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}
-	sum, err := s.key(args...)
+	sum, err := s.key(append(args, "--generation", "2")...)
 	want.Keys = append(want.Keys, keyCase{Args: args, SHA256: sum, Generation: 2})
 	return err
 }

@@ -363,6 +363,9 @@ func (u inboxDriver) writeEntry(number int, text string) error {
 // encryptEntries writes entries as a sender does. It needs no enclave.
 func (u inboxDriver) encryptEntries(first int, texts []string, version ...string) error {
 	out, err := u.workload.runClaviger(slices.Concat([]string{"key", "public", "--age", "--name", u.workload.id, u.workload.env.policyFlag(), u.workload.keyConstraint(u.workload.env.vm, guestImage)}, version)...)
+	if _, flags, unpinned := strings.Cut(fmt.Sprint(err), "would get now, add "); unpinned && version == nil {
+		return u.encryptEntries(first, texts, strings.Fields(flags)[:4]...)
+	}
 	if err != nil {
 		return err
 	}

@@ -113,7 +113,7 @@ func (c *Client) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.K
 	if c.cfg.Attest == nil {
 		return secret.Key{}, api.KeyReply{}, ErrNoEvidence
 	}
-	constraint, err := checkRequest(&req, req.Constraint)
+	constraint, err := checkKeyRequest(req)
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
 	}
@@ -140,7 +140,7 @@ func (c *Client) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.K
 // PublicKey asks for the public half of an asymmetric key. It checks that the reply matches the request, and that the cluster's
 // identity key signed it. The reply may be stored and shown to others, who need only the cluster id to verify it.
 func (c *Client) PublicKey(ctx context.Context, req api.PublicKeyRequest) (api.PublicKeyReply, error) {
-	constraint, err := checkRequest(&req, req.Constraint)
+	constraint, err := checkKeyRequest(api.KeyRequest(req))
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}

@@ -6,8 +6,8 @@
 //	c, err := client.Open("cluster.json", client.Config{Attest: evidence})
 //	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: "POLICY:4fe6…", Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1, Counter: 1}})
 //
-// Always name the version, or store the reply's version with the data. A request without one gets the newest key, which changes with
-// each rotation and each recovery of the cluster.
+// A request must name its version, so that it gets the same key after each rotation and each recovery of the cluster. Otherwise it
+// fails with [ErrOpenVersion]. To encrypt new data with the newest key, set Newest, and store the reply's version with the data.
 //
 // The cluster file has the id of the cluster and the addresses of its nodes. In an enclave, compile the id in, so that it is
 // measured, and set Config.ClusterID. The addresses can come from the host. [New] needs no file.

@@ -23,11 +23,11 @@ func (f *KeyFlags) Register(cmd *cobra.Command, policyHelp string) {
 	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
 	flags.StringVar(&f.Purpose, "purpose", f.Purpose, "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
 	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
-	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
+	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the newest")
 	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{},
 		"expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
 	flags.Lookup("generation-id").DefValue = "" // do not show 64 zeros as the default in the help
-	flags.Uint64Var(&f.version.Counter, "key-version", 0, "`version` of the key; 0 is the current one")
+	flags.Uint64Var(&f.version.Counter, "key-version", 0, "`version` of the key; 0 is the newest")
 	cli.Renamed(flags, "counter", "key-version")
 }
 

@@ -67,8 +67,8 @@ func keyDeriveCommand(s *cli.Streams) *cobra.Command {
 this exact image, which gets the same key on every machine, while other code is refused. SEC:STALE in the constraint is the default TCB
 requirement, not an error: it also accepts platforms that await a security update. Real enclaves use claviger.Open, or run in a guest.
 
-Under a policy, the command prints the key that workloads get, which a recovery does not change. Without --key-version, a rotation does.
-Under another constraint, add --generation 1: the default is the newest root secret, so a recovery changes the key.`,
+Under a policy, the command prints the key that workloads get. After a rotation, it needs --key-version. Under another constraint,
+it needs --generation after a recovery. The value 0 asks for the newest key, which changes with the next rotation or recovery.`,
 		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --policy dev/orders --key-version 1
   claviger key derive --sim tour/world.json --machine laptop --image other --name db --purpose aes-256 \
     --policy "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
@@ -97,11 +97,10 @@ Under another constraint, add --generation 1: the default is the newest root sec
 				explain := func(err error) error {
 					return holder.ExplainWeakConstraint(explainer.ExplainDenial(ctx, err), "--policy", req.Constraint)
 				}
-				if !namesRoot(cmd) {
-					req.Version, err = defaultVersion(ctx, c, req)
-					if err != nil {
-						return explain(err)
-					}
+				req.Newest = asksForNewest(cmd, req.Version)
+				req.Version, err = completeVersion(ctx, c, req, namesRoot(cmd))
+				if err != nil {
+					return explain(err)
 				}
 				return explain(deriveAndPrint(ctx, s, c, req, receipt))
 			})
@@ -114,11 +113,6 @@ Under another constraint, add --generation 1: the default is the newest root sec
 	return cmd
 }
 
-// namesRoot reports whether the command line chooses the root secret. --generation 0 does, and means the newest one.
-func namesRoot(cmd *cobra.Command) bool {
-	return cmd.Flags().Changed("generation") || cmd.Flags().Changed("generation-id")
-}
-
 func deriveAndPrint(ctx context.Context, s *cli.Streams, c *client.Client, req api.KeyRequest, receiptFile string) error {
 	k, reply, err := c.Key(ctx, req)
 	if err != nil {
@@ -127,9 +121,6 @@ func deriveAndPrint(ctx context.Context, s *cli.Streams, c *client.Client, req a
 	defer k.Destroy()
 	if err := writeReceipt(receiptFile, &reply.Receipt); err != nil {
 		return err
-	}
-	if warning := describeRootChange(ctx, c, req, reply.Version); warning != "" {
-		s.Notice("warning: " + warning)
 	}
 	if userinput.NamesFirmware(reply.Constraint) {
 		s.Notice("warning: this key is bound to the firmware of a VM, so the provider's next update destroys it, " +
@@ -205,9 +196,9 @@ func keyPublicCommand(s *cli.Streams) *cobra.Command {
 exist yet, so you can encrypt data for it in advance. The command verifies the cluster's signature on the response.
 --age prints an age recipient.
 
-By default you get the version that programs receive for this name, even after a rotation or recovery, or the newest
-version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --key-version N.
-For transit/NAME you get the newest version, because the agent signs with that. A note on standard error says if a newer version exists.`,
+By default you get the version to which programs have pinned this name, even after a rotation or recovery. Without a pin, and for
+transit/NAME, the command asks you to name the version as soon as there are several. For a key from App.Key, pass --app.
+For a program with version=N, pass --key-version N. A note on standard error says if a newer version exists.`,
 		Example: `  claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -231,18 +222,20 @@ For transit/NAME you get the newest version, because the agent signs with that. 
 				req.Name = app + "/key/" + req.Name
 				req.Version.Generation = cmp.Or(req.Version.Generation, api.FirstGeneration)
 			}
-			wantsCurrent := cmd.Flags().Changed("key-version") && req.Version.Counter == 0
+			req.Newest = asksForNewest(cmd, key.PublicRequest().Version)
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
-				// Unless the flags name a root or ask for the current version, look up the version that workloads receive.
-				if !namesRoot(cmd) && !wantsCurrent {
-					version, note, err := versionInUse(ctx, c, &req, app != "")
-					if err != nil {
-						return err
-					}
-					req.Version = version
-					if note != "" && !s.JSON {
-						fmt.Fprintln(s.Err, note)
-					}
+				var note string
+				switch {
+				case namesRoot(cmd):
+					req.Version, err = completeVersion(ctx, c, api.KeyRequest(req), true)
+				case !req.Newest:
+					req.Version, note, err = versionInUse(ctx, c, &req, app != "")
+				}
+				if err != nil {
+					return err
+				}
+				if note != "" && !s.JSON {
+					fmt.Fprintln(s.Err, note)
 				}
 				reply, err := c.PublicKey(ctx, req)
 				if err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -17,6 +18,7 @@ const transitPrefix = "transit/"
 // versionInUse returns the version that programs receive for a key name, and a note for the user if that version is uncertain.
 // A version consists of a root generation and a counter. A name is pinned once the cluster has recorded which version its
 // programs use. If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
+// Without a counter or a pin, it refuses any version but the first, because the same command has once printed that one.
 func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
 	ofTransit := !forApp && strings.HasPrefix(req.Name, transitPrefix)
@@ -40,12 +42,19 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 	case ofTransit:
 		// The pin of a transit key is the oldest version that it still verifies. The agent signs with the newest.
 		v = transitVersion(max(versions.Live.Counter, versions.Pinned.Counter))
+		if v.Counter > 1 {
+			return api.Version{}, "", missingCounter(v.Counter)
+		}
 	case versions.Pinned.Counter > 0:
 		v = versions.Pinned
 	default:
 		v, note, err = versionOfUnusedName(req.Name, &versions, governed, forApp)
 		if err != nil {
 			return api.Version{}, "", err
+		}
+		if v.Generation > api.FirstGeneration || v.Counter > 1 {
+			return api.Version{}, "", cli.Usagef("no program has pinned the key %s, and it has several versions. "+
+				"For the one that a program would get now, add --generation %d --key-version %d", req.Name, v.Generation, v.Counter)
 		}
 	}
 	if versions.Unconfirmed {
@@ -77,19 +86,6 @@ func describeNewerVersion(ctx context.Context, c *client.Client, req api.PublicK
 		"For the newest, pass --key-version %d.", got.Counter, newest, newest), nil
 }
 
-// defaultVersion returns the version that 'key derive' requests if no flag names a root. Under a policy, that is the one which
-// workloads get for the requested counter, or else for the newest counter.
-func defaultVersion(ctx context.Context, c *client.Client, req api.KeyRequest) (api.Version, error) {
-	if !strings.HasPrefix(req.Constraint, "POLICY:") {
-		return req.Version, nil
-	}
-	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
-	if err != nil {
-		return api.Version{}, err
-	}
-	return versionOfCounter(cmp.Or(req.Version.Counter, versions.Live.Counter), versions.Pinned), nil
-}
-
 // versionOfCounter returns the version that a policy's programs receive for a counter. That is the pinned version if the name
 // is pinned to this counter. Otherwise it has api.FirstGeneration, which selects the root that the counter was created with.
 func versionOfCounter(counter uint64, pinned api.Version) api.Version {
@@ -115,41 +111,8 @@ func versionOfUnusedName(name string, versions *api.VersionsReply, governed, for
 	case versions.Loss.To > 0:
 		return v, "No program has pinned this key. It would get this version, as it would have before a recovery lost entries.", nil
 	case forApp:
-		return v, "The app has not asked for this key yet. Do not rotate or retire the keys before it has.", nil
+		return v, "The app has not asked for this key yet. Do not rotate the keys before it has.", nil
 	}
 	return v, fmt.Sprintf("No program has pinned the key %s, so this is its newest version, which 'claviger run' gets with version=%s. "+
 		"For a program with another version=, specify that with --key-version. For a key of App.Key, add --app.", name, workloadkeys.VersionText(v)), nil
-}
-
-// describeRootChange returns a warning if a request that names no root has got another key because of a recovery. Such a
-// request gets the newest root, while a policy's workloads keep the root of their key version. The key has already been
-// released, so a failed lookup only makes the warning less exact.
-func describeRootChange(ctx context.Context, c *client.Client, req api.KeyRequest, got api.Version) string {
-	namesRoot := req.Version.Generation > 0 || !req.Version.GenerationID.IsZero()
-	if namesRoot || got.Generation == api.FirstGeneration {
-		return ""
-	}
-	cause := fmt.Sprintf("this key derives from the root of generation %d, which a recovery has added", got.Generation)
-	inexact := cause + ". For a key from before that, add its generation, such as --generation 1"
-	id, governed := strings.CutPrefix(req.Constraint, "POLICY:")
-	if !governed {
-		return inexact
-	}
-	p, err := c.Policy(ctx, id)
-	if err != nil {
-		return inexact
-	}
-	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
-	if err != nil {
-		return inexact
-	}
-	used := versionOfCounter(got.Counter, versions.Pinned)
-	if max(used.Generation, p.RootOf(used.Counter)) == got.Generation {
-		return ""
-	}
-	if versions.Unrecorded { // a guest without version= would get the newest root too
-		return inexact
-	}
-	return fmt.Sprintf("%s. It is NOT the key that the policy's workloads get as version %d. For that key, use --generation %d --key-version %d",
-		cause, used.Counter, used.Generation, used.Counter)
 }

@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -163,6 +164,8 @@ func (r runProgram) stealEntry(e entry, with stolenKey) string {
 // inbox is a program that decrypts age files, which senders encrypt to its public key.
 type inbox struct{ runProgram }
 
+var advisedVersion = regexp.MustCompile(`--generation \d+ --key-version \d+`)
+
 func newInbox(wl *workload) program { return inbox{runProgram{baseProgram{wl}}} }
 
 func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
@@ -180,6 +183,9 @@ func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
 		args = append(args, "--generation", fmt.Sprint(e.version.Generation), "--key-version", fmt.Sprint(e.version.Counter))
 	}
 	recipient, err := i.wl.w.runClaviger(args...)
+	if flags := advisedVersion.FindString(fmt.Sprint(err)); flags != "" && errorMentions(err, errors.New("no program has pinned")) { // after a loss
+		recipient, err = i.wl.w.runClaviger(append(args, strings.Fields(flags)...)...)
+	}
 	if err != nil {
 		return err
 	}

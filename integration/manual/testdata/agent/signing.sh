@@ -13,7 +13,8 @@ start_agent --machine m1 --image shop --policy "$POLICY" --vault-key release=ecd
 signs_with 1
 claviger key rotate acme/shop --key alice
 soon signs_with 2
-public_key --policy "$POLICY"
+refused 'key-version 2 for the newest' claviger key public --name transit/release --purpose p256 --policy "$POLICY"
+public_key --policy "$POLICY" --key-version 2
 verify
 refused '^0$' grep -c 'newest is' note
 echo "PASSED: after a rotation, the printed key verifies a new signature"
@@ -29,11 +30,11 @@ stop "$DEV"
 start_dev --recover
 start_agent --machine m1 --image shop --policy "$POLICY" --vault-key release=ecdsa-p256
 signs_with 2
-public_key --policy "$POLICY"
+public_key --policy "$POLICY" --key-version 2
 verify
 stop "$AGENT"
 start_agent --machine m1 --image shop --kind sgx --require-policy=false --vault-key release=ecdsa-p256
 signs_with 1
-public_key --policy "$(claviger key derive --machine m1 --image shop --name db --json | sed -n 's/.*"constraint": *"\([^"]*\)".*/\1/p')"
+public_key --policy "$(claviger key derive --machine m1 --image shop --name db --generation 1 --json | sed -n 's/.*"constraint": *"\([^"]*\)".*/\1/p')"
 verify
 echo "PASSED: after a recovery, the printed key verifies a new signature, with and without a policy"
