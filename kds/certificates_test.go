@@ -124,7 +124,7 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 		t.Errorf("serial number %x, record %+v; want a certificate record whose request ID ends the serial number", leaf.SerialNumber, record)
 	}
 	w.rotateKeys()
-	w.submitRetirement(w.newRetirement(1, "", true), "")
+	w.disableAndRetire(1)
 
 	names := &govern.Certificates{DNS: []string{"shop.acme.example", "*.eu.acme.example"}, Lifetime: "90m"}
 	wantErrorText(t, "approvers name a domain that the team lacks", w.setCertificateRules(names), "may not use the DNS name")

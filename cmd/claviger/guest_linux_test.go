@@ -98,13 +98,13 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 		t.Errorf("the inventory still lists version 1 after 'key moved':\n%s", out)
 	}
 	s.recordComment("A retirement would lose the archive now. She disables the version instead.")
-	wantContains(s.runRecorded(0, append([]string{"key", "retire", "acme/orders", "--key-version", "1"}, s.clusterFlags...)...), "NEVER disabled")
+	wantContains(s.runAsApprover(1, "key", "retire", "acme/orders", "--key-version", "1"), "Only disabled versions")
 	wantContains(s.runAsApprover(2, "key", "disable", "acme/orders", "--key-version", "2"), "must stay available")
 	s.runAsApprover(0, "key", "disable", "acme/orders", "--key-version", "1")
 	s.recordComment("The job runs again, and is refused.")
 	wantContains(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
 	wantContains(s.runAsApprover(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
-	wantContains(s.runAsApprover(1, "key", "retire", "acme/orders", "--key-version", "1", "--gone", "named:db"), "needed by asked:db@")
+	wantContains(s.runAsApprover(1, "key", "retire", "acme/orders", "--key-version", "1"), "needed by asked:db@")
 	s.recordComment("Erin enables the version again, and the job has its data.")
 	s.runAsApprover(0, "key", "enable", "acme/orders")
 	wantContains(s.runAsApprover(0, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
@@ -177,7 +177,8 @@ func TestGuest(t *testing.T) {
 	}
 	disk(0, "m2", "2", "rekey")
 	disk(0, "m2", "2", "test")
-	s.runRecorded(0, retire...)
+	s.runRecorded(0, append([]string{"key", "disable", "acme/orders", "--key-version", "1", "--key", "erin"}, on...)...)
+	s.runRecorded(0, append(retire, "--lose-data-unsafe")...)
 	s.recordComment("The host rolls the header back, but its key is no longer released.")
 	after, err := os.ReadFile(s.pathOf("disk.img"))
 	if err != nil {

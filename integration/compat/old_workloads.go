@@ -38,7 +38,7 @@ var oldWorkloadCases = []oldWorkloadCase{
 	}},
 	{"55ffa48", "disabled", []oldWorkloadStep{ // 0.9.0
 		{"obtains its keys", (*oldWorkload).obtainKeys},
-		{"keeps a version from retirement without writing a hold", (*oldWorkload).blockRetirement},
+		{"appears in the inventory without writing a hold", (*oldWorkload).appearInInventory},
 		{"hands a key over to a policy", (*oldWorkload).handOverKey},
 	}},
 }
@@ -143,8 +143,8 @@ func (w *oldWorkload) constraintOf(image ...string) (string, error) {
 	return build.Recommended, err
 }
 
-// blockRetirement lets the old workload use a key of a new policy. Only the node can record the name of that key.
-func (w *oldWorkload) blockRetirement() error {
+// appearInInventory lets the old workload use a key of a new policy. Only the node can record the name of that key.
+func (w *oldWorkload) appearInInventory() error {
 	const name = "acme/without-holds"
 	file, err := w.newPolicy(filepath.Base(name), "--image", "orders")
 	if err != nil {
@@ -173,7 +173,7 @@ func (w *oldWorkload) blockRetirement() error {
 	if !within(held, inventory) {
 		return fmt.Errorf("the key's name does not hold the first version: %.400s", asJSON(inventory))
 	}
-	return w.refused(signed([]string{"key", "retire", name, "--key-version", "1"}, "alice", "bob")...)
+	return nil
 }
 
 // serveBesideDisabledVersion disables a version of the guest's keys. Release 0.8.0 knows neither that statement nor its error code.

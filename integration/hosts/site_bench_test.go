@@ -75,7 +75,7 @@ func BenchmarkRotation(b *testing.B) {
 				}
 			})
 			b.ReportMetric(time.Since(began).Seconds(), "s/rotation")
-			s.approveKeyCommand(b, "retire", "--key-version", "1")
+			s.approveKeyCommand(b, "disable", "--key-version", "1")
 			s.daemon["fn"].Stop(b)
 			s.startHost(b, "fn", "", limits)
 			for i := range clients {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -227,26 +228,46 @@ func (env *lifecycleEnv) retireOldestVersion(interrupt bool) {
 	}
 }
 
-// tryRetirement runs 'key retire' once, and returns its output and whether it retired the version.
-func (env *lifecycleEnv) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
+var neededBy = regexp.MustCompile(`still needed by (.*)\.`)
+
+// tryRetirement acts as a careful approver, who retires a version only if the command lists no holder but those that are gone. It returns
+// the command's output, and whether it retired the version.
+func (env *lifecycleEnv) tryRetirement(n *tenant, counter int, gone ...string) (output string, done bool) {
 	env.T.Helper()
-	out, err := env.runClaviger(nil, append([]string{"key", "retire", n.policyName(), "--key-version", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
-	if err != nil {
-		return err.Error(), false
+	args := []string{n.policyName(), "--key-version", fmt.Sprint(counter), "--key", "approver"}
+	_, refusal := env.runClaviger(nil, append([]string{"key", "retire"}, args...)...)
+	if refusal == nil {
+		env.T.Fatalf("version %d was retired without --lose-data-unsafe", counter)
+	}
+	if !strings.Contains(refusal.Error(), "would destroy the key versions") {
+		return refusal.Error(), false
+	}
+	if needs := neededBy.FindStringSubmatch(refusal.Error()); needs != nil {
+		for need := range strings.SplitSeq(needs[1], ", ") {
+			if holder, _, _ := strings.Cut(need, " "); !slices.Contains(gone, holder) {
+				return refusal.Error(), false
+			}
+		}
+	}
+	for _, command := range [][]string{{"key", "disable"}, {"key", "retire", "--lose-data-unsafe"}} {
+		var err error
+		if output, err = env.runClaviger(nil, append(command, args...)...); err != nil {
+			return err.Error(), false
+		}
 	}
 	n.oldest = counter + 1
-	return out, true
+	return output, true
 }
 
-// retireUpTo repeats 'key retire' until it succeeds. When a refusal names a workload, that workload's admin re-encrypts its data. Stores
+// retireUpTo repeats tryRetirement until it succeeds. When the output names a workload, that workload's admin re-encrypts its data. Stores
 // re-encrypt themselves. Afterwards each workload takes a new backup, because the retirement makes earlier ones unreadable.
-func (env *lifecycleEnv) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
+func (env *lifecycleEnv) retireUpTo(n *tenant, counter int, interrupt bool, gone ...string) (output string) {
 	env.T.Helper()
 	env.declareAllStarted(n)
 	moved := map[*workload]bool{}
 	env.requireNoError(keepTrying(func() error {
 		var done bool
-		if output, done = env.tryRetirement(n, counter, flags...); done {
+		if output, done = env.tryRetirement(n, counter, gone...); done {
 			return nil
 		}
 		named := slices.DeleteFunc(slices.Clone(n.workloads), func(w *workload) bool { return moved[w] || !strings.Contains(output, w.holderName()) })

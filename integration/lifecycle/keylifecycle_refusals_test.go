@@ -65,7 +65,7 @@ func (env *lifecycleEnv) wantRetirementRefused(n *tenant) {
 	}
 }
 
-// retirementDuringRotation checks that a key version cannot be retired while stores still use it.
+// retirementDuringRotation checks that 'key retire' names the stores that still use a key version.
 func retirementDuringRotation(env *lifecycleEnv, n *tenant) {
 	env.rotateAndFreeze()
 	env.wantRetirementRefused(n)

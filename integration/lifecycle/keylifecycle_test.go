@@ -407,11 +407,11 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 
 	env.rotateKeys(false)
 	for _, n := range env.tenants {
-		const earlier = "build:" + api.EarlierBuilds // all workloads are updated, so the approvers can declare this holder gone
+		const earlier = "build:" + api.EarlierBuilds // all workloads are updated, so the approvers can ignore this holder
 		if out, done := env.tryRetirement(n, n.counter-1); done || !strings.Contains(out, earlier) {
 			t.Fatalf("want 'key retire' to refuse because of the earlier release's workloads, got:\n%s", out)
 		}
-		env.retireUpTo(n, n.counter-1, false, "--gone", earlier)
+		env.retireUpTo(n, n.counter-1, false, earlier)
 	}
 	env.forEachWorkload(func(w *workload) error {
 		return errors.Join(w.restartWith(syscall.SIGTERM), w.addEntry("after the retirement"), w.verifyEntries())

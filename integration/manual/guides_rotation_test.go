@@ -91,7 +91,7 @@ func (s *guideScenario) reencryptPrograms() {
 	}
 }
 
-// followRefusedRetirement rotates, and checks that the first version cannot be retired, because the project without data still uses it.
+// followRefusedRetirement rotates, and checks that a retirement without its unsafe flag is refused, and lists the project without data.
 // That project has nothing to re-encrypt, so the reader runs 'claviger key moved' for it as the page shows. That command may be refused.
 // Either way, the project's key must not change, which the caller checks.
 func (s *guideScenario) followRefusedRetirement() {
@@ -99,7 +99,8 @@ func (s *guideScenario) followRefusedRetirement() {
 	s.createVersion()
 	s.awaitStores()
 	s.checkItem(s.projects.items[1])
-	refusal := s.runCommand(s.reader.findExample(keyVersionsPage, "claviger key retire"))
+	retire := s.reader.findExample(keyVersionsPage, "claviger key retire")
+	refusal := s.runCommand(strings.Replace(retire, " --lose-data-unsafe", "", 1))
 	if !refusal.failed {
 		s.t.Fatalf("the first version was retired, although a key without a record and a project need it:\n%s", refusal.text)
 	}

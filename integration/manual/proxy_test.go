@@ -234,7 +234,7 @@ func TestProxyFollowsKeys(t *testing.T) {
 		keys[seen.Key] = true
 	}
 	count(1)
-	for i, change := range [][]string{{"rotate"}, {"retire", "--key-version", "1", "--lose-data-unsafe"}} {
+	for i, change := range [][]string{{"rotate"}, {"disable", "--key-version", "1"}, {"retire", "--key-version", "1", "--lose-data-unsafe"}} {
 		name := change[0]
 		w.Claviger(append([]string{"key", name, "ops/functions", "--sim", "world.json", "--out", name + ".json"}, change[1:]...)...)
 		proposal, err := os.ReadFile(filepath.Join(w.Dir, name+".json"))

@@ -290,6 +290,7 @@ func TestTypeScriptClientFollowsKeys(t *testing.T) {
 		fmt.Fprint(out, version)
 	})
 	site.HandleFunc("/app/retire", func(out http.ResponseWriter, r *http.Request) {
+		approve("disable", "--key-version", strconv.Itoa(version-1))
 		approve("retire", "--key-version", strconv.Itoa(version-1), "--lose-data-unsafe")
 		// A request for an unknown version makes the host refresh its keys from the cluster.
 		if resp, err := http.Get("http://" + host + "/v1/runtime/key?key_version=1000"); err == nil {

@@ -53,8 +53,9 @@
 // majority confirmed their refusal.
 //
 // If a node has not answered within a second, or has not accepted the connection within a quarter of that, the client also asks the next
-// node, and uses the first answer. It waits longer while all nodes are slow. So the transparency log can
-// have two records of one key release. Signed statements, and writes of secrets and of holds (see [Client.Hold]), are sent
+// node, and uses the first answer. The client's own first quote and the round trips of a handshake do not count, and it waits longer
+// while all nodes are slow. So the transparency log can have two records of one key release. Signed statements, writes of secrets, and
+// writes of holds that name no revision or offer keys (see [Client.Hold]), are sent
 // to one node at a time, and only after that node has answered a probe. Commands wait less; see [Config.Stragglers].
 //
 // Nodes can be older or newer than the client; package api explains how. If a request needs a newer node, the client sends it to an

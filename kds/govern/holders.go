@@ -66,7 +66,7 @@ func (s *Statement) checkHolders() error {
 			return err
 		}
 		if !slices.Contains(movableKinds, holder.Kind) {
-			return fmt.Errorf("approvers can move only holders of the kinds program, named, asked and build; see 'claviger key retire --help' for %s", text)
+			return fmt.Errorf("approvers can move only holders of the kinds program, named, asked and build; see 'claviger key inventory --help' for %s", text)
 		}
 	}
 	for text := range strings.FieldsSeq(s.Gone) {

@@ -84,10 +84,10 @@ type Statement struct {
 	Version  uint64    `json:"version,omitempty"`  // with Accept: the register's current version, which is replaced
 	Document *Document `json:"document,omitempty"` // of Create and Change
 
-	// Gone lists holders that no longer exist, so that they do not prevent a RetireKeys. Each holder is written as KIND:NAME, with
+	// Gone lists holders that no longer exist, in a RetireKeys of release 0.14.0 or earlier. Each holder is written as KIND:NAME, with
 	// spaces between holders.
 	Gone string `json:"gone,omitempty"`
-	// LoseDataUnsafe carries out a RetireKeys even if holders need the keys.
+	// LoseDataUnsafe accepts that a RetireKeys destroys all data that needs the keys. From feature level 21 on, it is required.
 	LoseDataUnsafe bool `json:"lose_data_unsafe,omitempty"`
 
 	// Holders lists the holders that MoveHolders moves to the key version Generation.Counter, in the same format as Gone.

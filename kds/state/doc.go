@@ -21,6 +21,6 @@
 //   - A boot is one start of a node. A slot is a named place in the cluster, which one boot has at a time.
 //   - A binding is what keys are bound to: a policy, which approvers can change, or an inline constraint.
 //   - A key version is a generation and a counter. Approvers rotate a policy's keys by adding a counter.
-//   - A hold records which key version a holder (a store, disk or program) needs, so that the version is not retired.
+//   - A hold records which key version a holder (a store, disk or program) needs, for the approvers to see.
 //   - A register is a rollback counter of a workload's store, and not a measurement register.
 package state

@@ -209,6 +209,10 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 		if err := d.checkRotation(p, s); err != nil {
 			return nil, err
 		}
+	case govern.RetireKeys:
+		if err := d.checkRetirement(p, s); err != nil {
+			return nil, err
+		}
 	case govern.ConfirmRegisters:
 		return d.approveConfirmation(p, inForce, e, s, signers, states)
 	case govern.Reopen:

@@ -151,7 +151,7 @@ func TestPolicyLifecycle(t *testing.T) {
 	for counter := range uint64(2) {
 		mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = counter + 2 }), alice, bob))
 	}
-	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, carol))
+	mustDisableAndRetire(t, m, 2)
 	p = ordersPolicy(t, m)
 	if p.Counter != 3 {
 		t.Errorf("key counter after two rotations = %d, want 3", p.Counter)
@@ -159,11 +159,11 @@ func TestPolicyLifecycle(t *testing.T) {
 	if p.Retired != 2 {
 		t.Errorf("retired counter = %d, want 2", p.Retired)
 	}
-	if p.Accepted != 5 {
-		t.Errorf("%d accepted statements, want 5", p.Accepted)
+	if p.Accepted != 6 {
+		t.Errorf("%d accepted statements, want 6", p.Accepted)
 	}
-	if len(p.Past) != 4 {
-		t.Errorf("%d statements in the history, want 4", len(p.Past))
+	if len(p.Past) != 5 {
+		t.Errorf("%d statements in the history, want 5", len(p.Past))
 	}
 	if p.InForce.Number != 2 {
 		t.Errorf("statement %d is in force, want 2", p.InForce.Number)

@@ -11,7 +11,10 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// ErrNeeded refuses the retirement of keys that a holder (a store, disk or program) still needs.
+// ErrLosesData refuses a retirement whose statement does not accept the loss of data.
+var ErrLosesData = errors.New("state: a retirement destroys keys for good, so it needs --lose-data-unsafe")
+
+// ErrNeeded refuses the retirement of keys that a holder (a store, disk or program) still needs, below LevelUnsafeRetirement.
 var ErrNeeded = errors.New("state: the keys are still needed")
 
 // Need is a holder of a policy's keys with the version that it needs.
@@ -28,7 +31,7 @@ type Need struct {
 	Wanted              *api.Wanted // set in the report of a refusal
 }
 
-// Prevents reports whether the holder prevents the retirement of its counter.
+// Prevents reports whether the holder is no backup, and so prevents a retirement below LevelUnsafeRetirement.
 func (n *Need) Prevents() bool { return n.Holder.Kind != api.HolderBackup }
 
 // Needs returns the holders of a policy, the oldest counter first. The list is empty below LevelHolds.
@@ -78,12 +81,26 @@ func (s *holds) needOf(r *holdRow) Need {
 	return n
 }
 
-// maxHoldersInRefusal is how many holders the error of checkRetirement lists by name.
+// checkRetirement runs for each signature, so it also stops a proposal from before LevelUnsafeRetirement. It does not look at the
+// holders: no list of them is complete, so none can make a retirement safe.
+func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
+	switch {
+	case d.level < LevelUnsafeRetirement:
+		return nil
+	case s.Counter > max(p.Disabled(), p.Retired):
+		return fmt.Errorf("%w: version %d is not disabled, so it cannot be retired; see 'claviger key disable --help'", ErrCounter, s.Counter)
+	case !s.LoseDataUnsafe:
+		return ErrLosesData
+	}
+	return nil
+}
+
+// maxHoldersInRefusal is how many holders the error of checkUnneeded lists by name.
 const maxHoldersInRefusal = 20
 
-// checkRetirement returns nil if no holder needs the keys that a statement retires, or if the approvers have declared these
-// holders gone.
-func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
+// checkUnneeded returns nil if no holder needs the keys that a statement retires, or if the approvers have declared these
+// holders gone. Only statements from below LevelUnsafeRetirement can fail it, and their logs must replay with the same result.
+func (d *data) checkUnneeded(p *Policy, s *govern.Statement) error {
 	if d.level < LevelHolds || s.LoseDataUnsafe {
 		return nil
 	}
@@ -99,7 +116,7 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 		names = append(names[:maxHoldersInRefusal], fmt.Sprintf("%d more", len(names)-maxHoldersInRefusal))
 	}
 	if len(names) > 0 {
-		return fmt.Errorf("%w by %s. See 'claviger key retire --help' for what each kind of holder needs", ErrNeeded, strings.Join(names, ", "))
+		return fmt.Errorf("%w by %s", ErrNeeded, strings.Join(names, ", "))
 	}
 	if !d.policyConfirmed(p) {
 		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. The approvers must first run 'claviger repair --key KEY'",
@@ -119,7 +136,7 @@ func (d *data) policyConfirmed(p *Policy) bool {
 func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 	switch s.Kind {
 	case govern.RetireKeys:
-		if err := d.checkRetirement(before, s); err != nil {
+		if err := d.checkUnneeded(before, s); err != nil {
 			return err
 		}
 		d.retireHolders(p, before.Retired, s)
@@ -239,7 +256,7 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 			}
 		case kind == api.HolderProgram && isFunctionsKey(name) && !mayBeLost && !undoesMove:
-			return fmt.Errorf("%w: %s is a function key, and cannot change its version because function hosts keep copies: delete the project, or abandon the key with 'key retire --gone'",
+			return fmt.Errorf("%w: %s is a function key, and cannot change its version because function hosts keep copies: keep that version, or delete the project",
 				ErrStatement, text)
 		case !isListed && kind == api.HolderProgram && mayBeLost: // create the hold again
 			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}

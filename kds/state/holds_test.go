@@ -76,15 +76,8 @@ func TestHoldsAfterALoss(t *testing.T) {
 	if got := applyProgramHold(t, restoreCopy(t, m), "forgotten", nil, nil); got.Hold.Counter != 2 || got.Unconfirmed {
 		t.Errorf("the approvers have named its version: %+v, want a confirmed hold of counter 2", got)
 	}
-	retirement := approvedBy(t, nextPolicyStatement(t, m, govern.RetireKeys, func(s *govern.Statement) {
-		s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app build:lost"
-	}), alice, bob)
-	if err, _ := applyNext(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
-		t.Errorf("a retirement while holders may be missing: %v, want ErrNeeded", err)
-	}
 	mustList(t, m, alice, bob)
 	if got := applyProgramHold(t, m, "lost", newest, &Hold{}); got.Err != nil || got.Unconfirmed {
 		t.Errorf("after the approvers have confirmed: %+v, want a confirmed hold", got)
 	}
-	mustApply(t, m, retirement)
 }

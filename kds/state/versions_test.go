@@ -2,7 +2,6 @@ package state
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -19,7 +18,9 @@ import (
 // counterEntry returns a statement about a key counter, signed by enough approvers. generation names a rotation's root, or is 0 for the
 // default.
 func counterEntry(t *testing.T, m *Machine, kind govern.Kind, counter, generation uint64) *Govern {
-	return approvedBy(t, nextPolicyStatement(t, m, kind, func(s *govern.Statement) { s.Counter, s.Generation = counter, generation }), alice, bob)
+	return approvedBy(t, nextPolicyStatement(t, m, kind, func(s *govern.Statement) {
+		s.Counter, s.Generation, s.LoseDataUnsafe = counter, generation, kind == govern.RetireKeys
+	}), alice, bob)
 }
 
 func mustRotateKeys(t *testing.T, m *Machine) {
@@ -44,7 +45,7 @@ func TestDisableAndEnable(t *testing.T) {
 	for range 3 {
 		mustRotateKeys(t, m)
 	}
-	mustApply(t, m, counterEntry(t, m, govern.RetireKeys, 1, 0))
+	mustDisableAndRetire(t, m, 1)
 	for _, step := range []struct {
 		kind              govern.Kind
 		counter, disabled uint64 // the statement's counter, and the highest disabled counter afterwards (0 for none)
@@ -151,14 +152,7 @@ func TestRootsOfCounters(t *testing.T) {
 	mustRotateKeys(t, m)
 	want("after the confirmation", 1, 2, 2, 2, 4, 5)
 
-	retirement := func(gone string) *Govern {
-		return approvedBy(t, nextPolicyStatement(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = ordersPolicy(t, m).Retired+1, gone }), alice, bob)
-	}
-	if err, _ := applyNext(t, m, retirement("")).(error); !errors.Is(err, ErrNeeded) || !strings.Contains(err.Error(), "build:lost") {
-		t.Errorf("a retirement after a confirmed loss: %v, want ErrNeeded with %q", err, "build:lost")
-	}
-	mustApply(t, m, retirement("build:lost"))
-	mustApply(t, m, retirement(""))
+	mustDisableAndRetire(t, m, 2)
 	expectRejected(t, "another root for a retired counter", m, counterEntry(t, m, govern.RotateKeys, 2, 3), ErrCounter)
 }
 
@@ -248,7 +242,8 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 				e = counterEntry(t, m, govern.EnableKeys, 0, 0)
 			case 4:
 				e = sign(govern.RetireKeys, func(s *govern.Statement) {
-					s.Counter, s.Gone, s.LoseDataUnsafe = counter, strings.Join(some, " "), r.IntN(3) == 0
+					s.Counter, s.Gone, s.LoseDataUnsafe = min(counter, p.Disabled()), strings.Join(some, " "), r.IntN(3) > 0
+					s.Counter = max(s.Counter, p.Retired+1)
 				})
 			case 5:
 				e = sign(govern.MoveHolders, func(s *govern.Statement) {

@@ -7,11 +7,11 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// The refusal of a retirement must name the live disk, even if --gone has named a holder that begins with the same text.
+// An error must show a disk's holder, even if an argument has named one that begins with the same text.
 func TestDiskHolderIsNoPassword(t *testing.T) {
 	t.Parallel()
 	const holder = "disk:disk/data@909c00e9-4aa8-4842-8fc6-21ac6bf22b8e"
-	args := []string{"--gone", holder, "--gone=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host"}
+	args := []string{"--holder", holder, "--holder=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host"}
 	got := redact.Error(errors.New(holder+"/c6083ced, "+holder+"/d63d4fa5, disk:hunter2@host"), possibleURLs(args)...)
 	if want := holder + "/c6083ced, " + holder + "/d63d4fa5, xxxxx@host"; got.Error() != want {
 		t.Errorf("got %q, want %q", got, want)

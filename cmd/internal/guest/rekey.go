@@ -31,8 +31,8 @@ If --policy differs from the disk's policy, the disk is bound to the new policy.
 The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as docs/how-to/handover.md describes.
 
 The data is not re-encrypted, so a build that could once open the disk can also read later writes. To revoke that access, format a
-new disk with a new, random --key name after the rotation, and copy the data. The host can restore the old header until you disable or
-retire the old key version. Run the command for each copy of the disk that you keep.`,
+new disk with a new, random --key name after the rotation, and copy the data. The host can restore the old header until you disable
+the old key version. Run the command for each copy of the disk that you keep.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -147,7 +147,7 @@ func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 		if s.Version.Generation > next.Version.Generation {
 			next = withRootOf(next, s.Version)
 		}
-		// Record a hold, which protects the version from being retired, before the disk depends on the new key. The existing
+		// Record a hold, which shows the version to the approvers, before the disk depends on the new key. The existing
 		// hold may belong to another policy.
 		err := r.withTimeout(ctx, func(ctx context.Context) error { return r.lowerHold(ctx, v, &next) })
 		if err != nil {
@@ -189,7 +189,7 @@ func (sess *session) keepOnly(ctx context.Context, v *luks.Volume, kept luks.Slo
 	}
 	// The zero version releases the hold.
 	if err := sess.holdDisk(ctx, v, &luks.Binding{Constraint: sess.from, Name: kept.Name}, api.Version{}); err != nil {
-		sess.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", sess.from, err))
+		sess.warn(fmt.Sprintf("%s may still list the disk: %v", sess.from, err))
 	}
 	return nil
 }

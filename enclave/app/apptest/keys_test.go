@@ -13,7 +13,6 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 func mustSucceed(t *testing.T, errs ...error) {
@@ -80,11 +79,8 @@ func TestSealIsHeldAgainAfterAnOverride(t *testing.T) {
 	if p.Retire() == nil {
 		t.Fatal("the first retirement was not refused")
 	}
-	if err := p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
-		st.Kind, st.Name, st.Counter, st.Gone = govern.RetireKeys, now.Name, 1, "program:vault/seal"
-	}); err != nil {
-		t.Fatal(err)
-	}
+	current := mustGet(p.read())(t)
+	mustSucceed(t, p.retireUnsafe(&current))
 
 	running = m.Start(cfg)
 	blob, err := running.App.Seal(ctx, []byte("a contract"), nil)

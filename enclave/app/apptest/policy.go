@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/claviger/claviger/enclave/app"
@@ -93,13 +94,49 @@ func (p *Policy) Rotate() {
 	}
 }
 
-// Retire retires all key versions except the newest. The cluster refuses if an app still needs an older version.
+// Retire retires all key versions except the newest, unless the inventory shows that an app still needs one of them. It then changes
+// nothing, and its error names the holders. That check is for tests only: a real cluster retires a version whatever needs it.
 func (p *Policy) Retire() error {
-	return p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+	holders, err := p.listHolders()
+	if err != nil {
+		return err
+	}
+	current, err := p.read()
+	if err != nil {
+		return err
+	}
+	var needs []string
+	for _, h := range holders {
+		if h.Kind != api.HolderBackup && h.Counter > current.Retired && h.Counter < current.Counter {
+			needs = append(needs, fmt.Sprintf("%s:%s (version %d)", h.Kind, h.Name, h.Counter))
+		}
+	}
+	if len(needs) > 0 {
+		return fmt.Errorf("the keys are still needed by %s", strings.Join(needs, ", "))
+	}
+	return p.retireUnsafe(&current)
+}
+
+// retireUnsafe disables all key versions except the newest, if they are not disabled yet, and retires them.
+func (p *Policy) retireUnsafe(current *api.Policy) error {
+	last := current.Counter - 1
+	if last > max(current.Disabled, current.Retired) {
+		p.Disable()
+	}
+	return p.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
 		st.Kind = govern.RetireKeys
 		st.Name = current.Name
-		st.Counter = current.Counter - 1
+		st.Counter = last
+		st.LoseDataUnsafe = true
 	})
+}
+
+func (p *Policy) read() (current api.Policy, err error) {
+	err = p.site.withClient(func(ctx context.Context, c *client.Client) error {
+		current, err = c.Policy(ctx, p.id.String())
+		return err
+	})
+	return current, err
 }
 
 // Disable makes the cluster refuse all key versions except the newest, until Enable is called.

@@ -5,7 +5,7 @@
 // grows with each rotation. The approvers of a policy rotate its keys. Later they disable old versions, and may retire them.
 //
 // A holder, such as a store or a disk, informs the cluster of the version that its data still needs. The cluster's entry for
-// it is called a hold, and the cluster refuses to retire a held version. The holder gets the held version until it has
+// it is called a hold, and the approvers see it in the inventory. The holder gets the held version until it has
 // re-encrypted its data with a later one, and moves the hold to that version.
 //
 // The cluster and the data can be rolled back separately. So a workload stores a Record beside its data, and Choose compares

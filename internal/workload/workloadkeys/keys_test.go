@@ -3,6 +3,7 @@ package workloadkeys_test
 import (
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -76,9 +77,26 @@ func (s *site) submitNext(st govern.Statement) error {
 	return err
 }
 
-// changeVersions submits a statement that rotates, disables, enables or retires key versions. force sets LoseDataUnsafe.
+// changeVersions submits a statement that rotates, disables, enables or retires key versions. Without force, it retires no version
+// that the inventory shows as needed, and returns an error that names the holders.
 func (s *site) changeVersions(kind govern.Kind, counter uint64, force bool) error {
-	return s.submitNext(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: force})
+	if kind != govern.RetireKeys {
+		return s.submitNext(govern.Statement{Kind: kind, Counter: counter})
+	}
+	p := must[api.Policy](s.t)(s.client.Policy(s.t.Context(), "acme/notes"))
+	var needs []string
+	for _, h := range s.listHolders() {
+		if h.Counter > p.Retired && h.Counter <= counter {
+			needs = append(needs, fmt.Sprintf("%s:%s (version %d)", h.Kind, h.Name, h.Counter))
+		}
+	}
+	if len(needs) > 0 && !force {
+		return errors.New(strings.Join(needs, ", "))
+	}
+	if p.Disabled < counter {
+		s.mustSucceed(s.changeVersions(govern.DisableKeys, counter, false))
+	}
+	return s.submitNext(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: true})
 }
 
 func (s *site) mustSucceed(errs ...error) {

@@ -74,9 +74,13 @@ func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 	}
 	s.mustSucceed(unheld(), s.changeVersions(govern.RotateKeys, 2, false), unheld())
 	must[secret.Key](t)(s.policy.At(ctx, "cards", "aes-256", 2))
-	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "program:cards named:blobs"}), s.changeVersions(govern.RotateKeys, 3, false))
+	s.mustSucceed(s.changeVersions(govern.RetireKeys, 1, true), s.changeVersions(govern.RotateKeys, 3, false))
 	s.expectRetirementRefused(2, "named:blobs (version 2), named:cards (version 2)")
-	s.mustSucceed(s.policy.Moved(ctx, "cards", 3), s.submitNext(govern.Statement{Kind: govern.RetireKeys, Counter: 2, Gone: "named:blobs"}))
+	s.mustSucceed(s.policy.Moved(ctx, "cards", 3))
+	if err := s.changeVersions(govern.RetireKeys, 2, false); err == nil || err.Error() != "named:blobs (version 2)" {
+		t.Fatalf("the holders of version 2 after the move: %v; want only named:blobs", err)
+	}
+	s.mustSucceed(s.changeVersions(govern.RetireKeys, 2, true))
 	s.mustSucceed(s.changeVersions(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.changeVersions(govern.RetireKeys, 3, false))
 }
 

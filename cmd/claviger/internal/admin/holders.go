@@ -29,14 +29,12 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 		return []string{"the cluster does NOT KNOW who needs these keys: it records that once all of its nodes are updated"}, nil
 	}
 	inventory := "see 'claviger key inventory " + st.Name + " --key YOUR_KEY'"
-	switch {
-	case st.Kind == govern.DisableKeys:
+	if st.Kind == govern.DisableKeys {
 		backups := uint64(len(r.Backups)) + r.MoreBackups
 		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, backups, inventory)}, nil
-	case r.Holders > 0 && st.GivesUpHolders():
+	}
+	if r.Holders > 0 {
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d; %s", r.Holders, inventory))
-	case r.Holders > 0:
-		says = append(says, fmt.Sprintf("holders that still need these keys: %d, so the cluster REFUSES this; %s", r.Holders, inventory))
 	}
 	for _, name := range r.Backups {
 		says = append(says, "INVALIDATES backup "+name)

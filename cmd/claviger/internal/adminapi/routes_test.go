@@ -117,6 +117,8 @@ func TestWaitingRevocationIsKept(t *testing.T) {
 func TestTokenCannotTakeOverAPolicy(t *testing.T) {
 	withCluster(t, 1, func(s *testCluster) {
 		s.planAndApprove(rotateRequest)
+		s.planAndApprove(rotateRequest)
+		s.runCommand("key disable acme/shop --key-version 1 --key alice --key bob")
 		refusesBobsProposal := func(command string) {
 			s.runCommand(command + " --key bob")
 			hash := s.alice.get(shopPath).fieldAt("open.0.statement")
@@ -136,7 +138,7 @@ func TestTokenCannotTakeOverAPolicy(t *testing.T) {
 			clitest.Write(s.t, "shop.json", toJSON(d))
 			refusesBobsProposal("policy propose shop.json")
 		}
-		refusesBobsProposal("key disable acme/shop --key-version 1")
+		refusesBobsProposal("key disable acme/shop --key-version 2")
 		refusesBobsProposal("key retire acme/shop --key-version 1 --lose-data-unsafe")
 	})
 }

@@ -27,7 +27,7 @@ func keyMovedCommand(s *cli.Streams) *cobra.Command {
 	var asked []string // with --all-asked: the holders that were refused an earlier version
 	cmd := stepCommand(s, &f, &cobra.Command{
 		Use: "moved POLICY [HOLDER...]", Short: "Record that holders have re-encrypted their data with another key version",
-		Long: `Re-encrypt the data first. These holders then no longer block the retirement of earlier versions, and a holder of the
+		Long: `Re-encrypt the data first. The inventory then lists these holders under this version, and a holder of the
 kind program receives this version of its key. To undo this, run the command with the earlier version.
 
 HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`,
@@ -35,8 +35,10 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
   claviger key moved acme/orders --all-asked --key-version 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
-			if err := checkHolders("", args[1:]); err != nil {
-				return err
+			for _, holder := range args[1:] {
+				if _, err := api.ParseHolder(holder); err != nil {
+					return cli.Usagef("%q: %w; write KIND:NAME, as 'claviger key inventory' shows it", holder, err)
+				}
 			}
 			if !allAsked {
 				return nil

@@ -93,49 +93,31 @@ func keyEnableCommand(s *cli.Streams) *cobra.Command {
 }
 
 func keyRetireCommand(s *cli.Streams) *cobra.Command {
+	var f approval.StepFlags
 	var counter uint64
-	var gone []string
+	var holders []api.PolicyHolder
 	var loseData bool
-	cmd := stepCommand(s, new(approval.StepFlags), &cobra.Command{
-		Use: "retire POLICY", Short: "Permanently retire old key versions",
+	cmd := stepCommand(s, &f, &cobra.Command{
+		Use: "retire POLICY", Short: "Permanently destroy disabled key versions, and the data that needs them",
 		Long: `The given key version and all earlier ones are never released again, so data and backups that use them become
-unreadable. This cannot be undone: run 'claviger key disable' first, and wait. Most sites never need to retire keys.
+unreadable. This cannot be undone, and no check can make it safe, because the cluster does not know every copy of your data.
+A rotation does not need this command: it ends with 'claviger key disable'.
 
-The cluster refuses while a holder still needs these keys. 'claviger key inventory' lists holders of these kinds:
-
-  store     a store of an app or function host, which is re-encrypted automatically while it runs
-  disk      one copy of an encrypted disk: run 'claviger disk rekey', as a running guest does daily
-            a guest prints its holder on the console; a deleted or moved copy leaves one behind
-  program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
-            a key whose name begins with functions/ cannot move: keep its version, or delete the project
-  named     a version that a program requested explicitly: proceed as for program
-  asked     a workload that was refused a disabled version: enable the version, then proceed as for program
-  handover  a key that awaits 'claviger key handover'
-  build     workloads that the cluster cannot list: update and restart all, check the inventory, then run 'claviger key moved'
-            for build:lost, which a recovery adds, run 'claviger repair POLICY --all-started'
-
-Use --gone for a holder that no longer exists.`,
-		Example: `  claviger key retire acme/orders --key-version 1 --cluster cluster.json --key ~/.ssh/id_ed25519
-  claviger key retire acme/orders --key-version 1 --gone store:old-app --cluster cluster.json --key ~/.ssh/id_ed25519`,
+The versions must be disabled, and --lose-data-unsafe is required. With --key, the command lists the holders that the cluster
+knows, but they do not stop it.`,
+		Example: "  claviger key retire acme/orders --key-version 1 --lose-data-unsafe --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
-		PreRunE: func(*cobra.Command, []string) error { return checkHolders("--gone ", gone) },
+		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
+			if f.Signs() {
+				holders, err = f.Holders(cmd.Context(), args[0])
+			}
+			return err
+		},
 	}, func(args []string) admin.Change {
-		return admin.Retire(args[0], counter, gone, loseData)
+		return admin.Retire(args[0], counter, holders, loseData)
 	})
 	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to retire")
 	cli.Renamed(cmd.Flags(), "counter", "key-version")
-	cmd.Flags().StringArrayVar(&gone, "gone", nil,
-		"`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
-	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys even though holders need them: their data is lost")
+	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "required: accept that all data that needs these keys is lost")
 	return cmd
-}
-
-// checkHolders checks that each holder has the form KIND:NAME. flag is a prefix for the error message.
-func checkHolders(flag string, holders []string) error {
-	for _, holder := range holders {
-		if _, err := api.ParseHolder(holder); err != nil {
-			return cli.Usagef("%s%q: %w; write KIND:NAME, as 'claviger key inventory' shows it", flag, holder, err)
-		}
-	}
-	return nil
 }

@@ -47,7 +47,20 @@ func keyInventoryCommand(s *cli.Streams) *cobra.Command {
 		Use: "inventory POLICY", Short: "Show which workloads need each key version",
 		Long: `For each key version, lists the stores, disks, programs and backups that need it, and the workloads that were refused it
 while it was disabled. It also lists the builds that obtained keys, secrets or certificates, with the date of their last
-request. 'claviger key retire --help' explains how to update each kind of holder.`,
+request. The list is never complete: it lacks copies that were never opened, and one holder can stand for many blobs and states.
+
+Each kind of holder gets to a new version in its own way:
+
+  store     a store of an app or function host, which is re-encrypted automatically while it runs
+  disk      one copy of an encrypted disk: run 'claviger disk rekey', as a running guest does daily
+            a guest prints its holder on the console; a deleted or moved copy leaves one behind
+  program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
+            a key whose name begins with functions/ cannot move: keep its version, or delete the project
+  named     a version that a program requested explicitly: proceed as for program
+  asked     a workload that was refused a disabled version: enable the version, then proceed as for program
+  handover  a key that awaits 'claviger key handover'
+  build     workloads that the cluster cannot list: update and restart all, check the inventory, then run 'claviger key moved'
+            for build:lost, which a recovery adds, run 'claviger repair POLICY --all-started'`,
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -95,7 +108,7 @@ func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) er
 			}
 		}
 		if len(readers) > 0 {
-			table.Add("no version", "secrets or certificates, which do not block a retirement")
+			table.Add("no version", "secrets or certificates")
 		}
 		for _, u := range readers {
 			table.Add("", "%s, last on %s", clusterstatus.BuildText(u.Build), u.Day)

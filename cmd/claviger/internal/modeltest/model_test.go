@@ -274,7 +274,7 @@ const (
 	countLostInEpoch       = "losses within an epoch"
 	countDuringRepair      = "steps between a loss and the end of its repair"
 	allWorkloads           = "all workloads"
-	countRefusedRetirement = "retirements refused for a holder"
+	countRefusedRetirement = "retirements given up for a holder"
 	countSignedLoss        = "entries whose loss the approvers have signed"
 	countExpectedRefusal   = "reads refused until an enable or a repair"
 )

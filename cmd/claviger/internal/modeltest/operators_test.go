@@ -10,6 +10,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -29,6 +30,7 @@ type operatorView interface {
 	liveVersions() api.LiveVersions  // 'policy show'
 	rootOf(counter uint64) uint64    // 'policy show'
 	listHolders() []api.PolicyHolder // 'key inventory'
+	holdersUpTo(counter uint64) []api.PolicyHolder
 	rejectOffers() bool
 	restartWorkloads()
 	startOldBuild(code, key string) error
@@ -130,7 +132,7 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 		}
 		for _, q := range report.Questions {
 			switch {
-			case q.Kind == govern.RetireKeys && retire:
+			case q.Kind == govern.RetireKeys && retire && o.areDisabled(q.Says):
 				retirement = append(retirement, "--repeat", q.ID)
 			case q.Kind == govern.Change && strings.Contains(strings.Join(q.Says, " "), "have confirmed the policy"): // after an excuse
 				answers = append(answers, "--repeat", q.ID)
@@ -163,6 +165,14 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 	}
 }
 
+var retiredVersions = regexp.MustCompile(`retires key versions up to (\d+)`)
+
+// areDisabled reports whether the versions of a lost retirement are disabled. If not, the approvers have decided to use them again.
+func (o operators) areDisabled(says []string) bool {
+	counter := must(strconv.ParseUint(retiredVersions.FindStringSubmatch(says[0])[1], 10, 64))
+	return counter <= o.liveVersions().Disabled
+}
+
 // errorMentions is errors.Is for the output of a command, which may break a long message into lines.
 func errorMentions(err, cause error) bool {
 	return err != nil && strings.Contains(strings.ReplaceAll(err.Error(), "\n", " "), cause.Error())
@@ -177,11 +187,12 @@ func (o operators) repairLoss(retire bool) error {
 	}
 	if retirement != nil {
 		o.restartWorkloads() // so that the list of holders is complete
+		if slices.ContainsFunc(o.holdersUpTo(o.liveVersions().Disabled), func(h api.PolicyHolder) bool { return !isLostHolder(h) }) {
+			return o.repairLoss(false)
+		}
 	}
 	report, err := o.repairPolicy(retirement...)
 	switch {
-	case err != nil && retirement != nil: // a holder prevents the retirement
-		return o.repairLoss(false)
 	case err != nil:
 		return err
 	case !report.Complete || report.Unconfirmed:

@@ -63,10 +63,10 @@ var stepKinds = []stepKind{
 	{name: "disable", weight: 3, then: []string{"restart-and-read"}, after: "rotate", ofCounter: (*world).disableVersion},
 	{name: "enable", weight: 2, always: true, after: "disable", ofAll: func(w *world) bool { return w.asApprover("key", "enable", policyName) == nil }},
 	{name: "retire", weight: 4, always: true, after: "rotate", ofAll: func(w *world) bool { return w.retireUnneeded(nil) }},
-	{name: "retire-counter", weight: 1, ofCounter: func(w *world, counter uint64) bool { return w.retireUpTo(counter, nil) }},
-	{name: "retire-gone", weight: 3, after: "rotate", ofWorkload: func(wl *workload) bool { return wl.w.retireOld(wl.ownsHolder) }},
+	{name: "retire-counter", weight: 1, ofCounter: func(w *world, counter uint64) bool { return w.retireUpTo(counter, nil, false) }},
+	{name: "retire-gone", weight: 3, after: "rotate", ofWorkload: func(wl *workload) bool { return wl.w.retireOld(wl.ownsHolder, false) }},
 	{name: "retire-gone-lost", weight: 1, after: aLoss, ofAll: func(w *world) bool { return w.retireUnneeded(isLostHolder) }},
-	{name: "retire-unsafe", weight: 1, after: "rotate", ofAll: func(w *world) bool { return w.retireOld(nil, loseDataUnsafe) }},
+	{name: "retire-unsafe", weight: 1, after: "rotate", ofAll: func(w *world) bool { return w.retireOld(nil, true) }},
 
 	{name: "backup", weight: 2, then: []string{"rotate"}, always: true, after: "write", ofWorkload: (*workload).backUp},
 	{name: "restore", weight: 1, always: true, after: "backup", ofWorkload: (*workload).restoreBackup},
@@ -130,13 +130,13 @@ func (w *world) retireUnneeded(gone func(api.PolicyHolder) bool) bool {
 			free = min(free, h.Counter-1)
 		}
 	}
-	return live.Retired+1 < live.Counter && w.retireUpTo(max(free, live.Retired+1), gone)
+	return live.Retired+1 < live.Counter && w.retireUpTo(max(free, live.Retired+1), gone, false)
 }
 
 // retireOld retires all versions but the newest.
-func (w *world) retireOld(gone func(api.PolicyHolder) bool, flags ...string) bool {
+func (w *world) retireOld(gone func(api.PolicyHolder) bool, ignoreInventory bool) bool {
 	live := w.liveVersions()
-	return live.Retired+1 < live.Counter && w.retireUpTo(live.Counter-1, gone, flags...)
+	return live.Retired+1 < live.Counter && w.retireUpTo(live.Counter-1, gone, ignoreInventory)
 }
 
 // noticeTime is longer than the 5 seconds in which a process notices a rotation.
@@ -203,40 +203,46 @@ func (w *world) rejectOffers() bool {
 	return w.settleOffers(func(string) bool { return true }, "--reject")
 }
 
-const loseDataUnsafe = "--lose-data-unsafe"
+// holdersUpTo returns the holders, other than backups, that a retirement up to counter would leave without their keys.
+func (w *world) holdersUpTo(counter uint64) []api.PolicyHolder {
+	retired := w.liveVersions().Retired
+	return slices.DeleteFunc(w.listHolders(), func(h api.PolicyHolder) bool {
+		return h.Kind == api.HolderBackup || h.Counter <= retired || h.Counter > counter
+	})
+}
 
 // isLostHolder reports whether h is build:lost, the placeholder for all holders that a recovery may have lost.
 func isLostHolder(h api.PolicyHolder) bool {
 	return h.Kind == api.HolderBuild && h.Name == api.LostHolders
 }
 
-// retireUpTo retires the versions up to counter, and tells the oracle what the approvers have given up. The holders that gone selects are
-// declared with --gone. Gone may be nil.
-func (w *world) retireUpTo(counter uint64, gone func(api.PolicyHolder) bool, flags ...string) bool {
-	unsafe, retired := slices.Contains(flags, loseDataUnsafe), w.liveVersions().Retired
+// retireUpTo retires the versions up to counter, and tells the oracle what the approvers have given up. Unless they ignore the
+// inventory, they first read it, and stop if it has a holder that gone does not select. So the oracle checks that it lists what is
+// needed. Gone may be nil.
+func (w *world) retireUpTo(counter uint64, gone func(api.PolicyHolder) bool, ignoreInventory bool) bool {
 	var signed []api.PolicyHolder
-	for _, h := range w.listHolders() {
-		prevents := h.Kind != api.HolderBackup && h.Counter > retired && h.Counter <= counter
-		switch {
-		case prevents && unsafe:
-			signed = append(signed, h)
-		case prevents && gone != nil && gone(h):
-			signed = append(signed, h)
-			flags = append(flags, "--gone", h.Kind+":"+h.Name)
+	for _, h := range w.holdersUpTo(counter) {
+		if !ignoreInventory && (gone == nil || !gone(h)) {
+			w.counts[countRefusedRetirement]++
+			return false
 		}
+		signed = append(signed, h)
 	}
 	if gone != nil && len(signed) == 0 {
 		return false
 	}
 	shown, _ := w.adminClient.Versions(w.callContext(), api.VersionsRequest{Constraint: w.constraint, Retire: counter}) // a wrong counter is refused below
-	if err := w.asApprover(append([]string{"key", "retire", policyName, "--key-version", fmt.Sprint(counter)}, flags...)...); err != nil {
-		if shown.Retirement != nil && shown.Retirement.Holders > 0 {
-			w.counts[countRefusedRetirement]++
-		}
+	if shown.Unconfirmed && !ignoreInventory {
+		return false
+	}
+	if counter > w.liveVersions().Disabled && !w.disableVersion(counter) {
+		return false
+	}
+	if err := w.asApprover("key", "retire", policyName, "--key-version", fmt.Sprint(counter), "--lose-data-unsafe"); err != nil {
 		return false
 	}
 	for _, wl := range w.workloads {
-		wl.noteRetirement(counter, signed, unsafe, shown.Retirement.Backups)
+		wl.noteRetirement(counter, signed, ignoreInventory, shown.Retirement.Backups)
 	}
 	return true
 }

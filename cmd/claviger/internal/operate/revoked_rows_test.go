@@ -84,7 +84,12 @@ var revocables = []revocable{
 	},
 	{
 		name: rowRetired, kinds: []string{string(govern.RetireKeys)}, site: policySite, signers: twoApprovers,
-		removal: func(*revokedSite) string { return "key retire acme/shop --key-version 1 --lose-data-unsafe" },
+		removal: func(s *revokedSite) string {
+			if p := s.policyState(); max(p.Disabled, p.Retired) == 0 { // a repair has repeated a lost enable
+				s.mustRun("key disable acme/shop --key-version 1" + byOtherApprovers)
+			}
+			return "key retire acme/shop --key-version 1 --lose-data-unsafe"
+		},
 		inForce: func(s *revokedSite) bool { return s.policyState().Retired < 1 },
 	},
 	{

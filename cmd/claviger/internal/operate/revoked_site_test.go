@@ -88,6 +88,7 @@ func (s *revokedSite) createPolicy() {
 	for range 2 {
 		s.mustRun("key rotate acme/shop" + byOtherApprovers)
 	}
+	s.mustRun("key disable acme/shop --key-version 1" + byOtherApprovers) // so that it can be retired
 	s.writeFile("leaked-value", "leaked")
 	s.writeFile("new-value", "a value of another length")
 	s.mustRun("secret put acme/shop/db --file @leaked-value --key @pipeline --out @first-request.json")

@@ -178,7 +178,7 @@ func TestSkippedRetirementLeavesItsVersionDisabled(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
 		s.mustRun("key rotate acme/shop" + bothKeys)
-		s.loseChanges(func() { s.mustRun("key retire acme/shop --key-version 1" + bothKeys) })
+		s.loseChanges(func() { s.recordRetirementOfEarlierRelease("") })
 		skip := regexp.MustCompile(` --skip \w+`).FindString(s.mustWait("repair acme/shop --dry-run"+bothKeys, "retire-keys"))
 		for _, round := range []string{skip, " --all-started"} {
 			s.mustRun("repair acme/shop" + bothKeys + round)

@@ -128,7 +128,7 @@ func TestLostPolicyWithARetirementReturns(t *testing.T) {
 		s.loseChanges(func() {
 			s.proposeAndApprove(s.allowCommand("new"))
 			s.proposeAndApprove("key rotate acme/shop")
-			s.proposeAndApprove("key retire acme/shop --key-version 1")
+			s.recordRetirementOfEarlierRelease("")
 		})
 		s.mustRun("repair acme/shop"+bothKeys, "open and confirmed", "disables key versions up to 1", "NOT in force")
 	})
@@ -163,7 +163,7 @@ func TestLostPolicyReturnsWithoutItsRetiredVersion(t *testing.T) {
 			s.proposeAndApprove("key rotate acme/shop")
 			newest = s.mustGetKey("new", 3)
 			s.proposeAndApprove("key disable acme/shop --key-version 2")
-			s.proposeAndApprove("key retire acme/shop --key-version 1")
+			s.proposeAndApprove("key retire acme/shop --key-version 1 --lose-data-unsafe")
 			s.proposeAndApprove("key enable acme/shop")
 		})
 		if tasks := s.runRepair("acme/shop" + bothKeys).Tasks; len(tasks) > 0 {

@@ -75,14 +75,14 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 		s.loseChanges(func() {
 			s.proposeAndApprove("key rotate acme/shop")
 			s.proposeAndApprove("key disable acme/shop --key-version 1")
-			s.proposeAndApprove("key retire acme/shop --key-version 1")
+			s.proposeAndApprove("key retire acme/shop --key-version 1 --lose-data-unsafe")
 		})
 		s.runRepair("acme/shop" + bothKeys)
 		r := s.runRepair("acme/shop" + bothKeys)
 		if p := s.readPolicy(); p.Disabled != 1 || p.Retired != 0 || len(r.Questions) != 1 {
 			s.t.Fatalf("disabled %d, retired %d, report %+v; want version 1 disabled, and only a question about its retirement", p.Disabled, p.Retired, r)
 		}
-		s.mustRun("repair acme/shop --repeat "+r.Questions[0].ID.String()+bothKeys, "build:lost no longer exists")
+		s.mustRun("repair acme/shop --repeat "+r.Questions[0].ID.String()+bothKeys, "LOSES THE DATA")
 		if s.readPolicy().Retired != 1 {
 			s.t.Error("the version is not retired")
 		}

@@ -312,10 +312,10 @@ func (g *generator) drawVersionChange() string {
 	case g.model.counter < 2:
 		return "rotate" + g.drawSigning()
 	case current.disabled > current.retired:
-		return g.oneOf("enable", "enable", fmt.Sprint("retire version=", current.disabled)) + g.drawSigning()
+		return g.oneOf("enable", fmt.Sprint("retire version=", 1+g.IntN(current.disabled))) + g.drawSigning()
 	}
 	version := 1 + g.IntN(min(g.model.counter-1, highestNumber))
-	return fmt.Sprint(g.oneOf("disable", "disable", "retire"), " version=", version, g.drawSigning())
+	return fmt.Sprint(g.oneOf("disable", "disable", "disable", "retire"), " version=", version, g.drawSigning()) // this retirement is refused
 }
 
 func (g *generator) drawSecretChange() string {

@@ -58,7 +58,8 @@ says '^vault:v2:' echo "$new"
 says 'aGk=' vault write transit/decrypt/cards ciphertext="$old"
 refused 'transit/cards' claviger key retire acme/shop --key-version 1 --key alice
 for key in cards tokens; do says 'min_decryption_version +2' vault write transit/keys/$key/config min_decryption_version=2; done
-claviger key retire acme/shop --key-version 1 --key alice
+says 'still need these keys: 0,' claviger key disable acme/shop --key-version 1 --key alice
+claviger key retire acme/shop --key-version 1 --lose-data-unsafe --key alice
 refused 'too old' vault write transit/decrypt/cards ciphertext="$old"
 echo "PASSED: rotation and retirement"
 
