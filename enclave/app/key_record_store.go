@@ -47,7 +47,7 @@ func (rs *keyRecordStore) storeKeys() stores.Keys {
 }
 
 // appHasMaps reports whether the app has asked for a map. Until then the store must not be created, because no rotation would
-// re-encrypt it, and nothing would protect its key version from retirement.
+// re-encrypt it, and the inventory would not list its key version.
 func (rs *keyRecordStore) appHasMaps() (has bool) {
 	ms := &rs.app.maps
 	ms.updateUnlessClosed(func() { has = len(ms.stores) > 0 })

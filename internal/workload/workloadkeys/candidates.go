@@ -33,7 +33,7 @@ const rangeLabel = "claviger/range/1"
 // Report encodes the range as a report, which informs the approvers that the version is ambiguous.
 //
 // Key nodes accept only three reasons for a report, and a fourth would need a new feature level. The range is therefore
-// reported as a conflict about the oldest candidate, which also protects that version from retirement. The Root field
+// reported as a conflict about the oldest candidate, which also lists that version in the inventory. The Root field
 // contains rangeLabel, followed by the generation and the counter of the newest candidate as big-endian 64-bit numbers.
 // Nodes store the Root field of a conflict without interpreting it.
 func (c Candidates) Report() *api.Wanted {

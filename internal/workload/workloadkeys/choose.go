@@ -11,7 +11,7 @@ import (
 )
 
 // The version of a key name is noted in two places, which can be rolled back separately. The cluster has the name's hold, which
-// also protects that version from retirement. The workload has a Record beside its data. A "move" is a deliberate change of the
+// also lists that version in the inventory. The workload has a Record beside its data. A "move" is a deliberate change of the
 // hold's version. This file decides which version is right.
 
 // Choose returns these errors when it refuses to select a version.
@@ -36,7 +36,7 @@ type Workload struct {
 	NewestGeneration bool
 	// InStore means that the workload has opened a store under the same policy, which would have noticed a lost rotation.
 	InStore bool
-	// InCiphertext means that each ciphertext names its version. The hold then only protects versions from retirement.
+	// InCiphertext means that each ciphertext names its version. The hold then only lists versions in the inventory.
 	InCiphertext bool
 }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // maxHoldWrites bounds how often a hold is written while other workloads keep changing it. A name's hold is the cluster's entry that
-// pins the name to a key version, and protects that version from retirement.
+// pins the name to a key version, and lists that version in the inventory.
 const maxHoldWrites = 8
 
 var errContended = errors.New("another workload changed the key's version concurrently: try again")
@@ -136,7 +136,7 @@ func (r *Record) Dispute(ctx context.Context, n *Name, counter uint64) error {
 
 // SelectForWriting is like Select, for a caller that encrypts with the newest version and names it in each ciphertext. Such a
 // caller decrypts with every version from the name's version to the newest. SelectForWriting returns the oldest of these
-// counters, and the hold protects them from retirement. If the name's version is already retired, the hold moves to the oldest
+// counters, and the hold lists them in the inventory. If the name's version is already retired, the hold moves to the oldest
 // live version.
 func SelectForWriting(ctx context.Context, n *Name, first uint64) (uint64, error) {
 	w := &Workload{First: first, InCiphertext: true}

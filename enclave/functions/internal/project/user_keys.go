@@ -176,7 +176,7 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 	if err != nil {
 		return secret.Key{}, err
 	}
-	// The pin protects only its own and later versions from retirement, so the cluster must be told separately that an older
+	// The pin stands only for its own and later versions, so the cluster must be told separately that an older
 	// version is needed.
 	if runtimeVersion > 0 && runtimeVersion < pinnedSource.version {
 		if err := workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.keyID), runtimeVersion); err != nil {
