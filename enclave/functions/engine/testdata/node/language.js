@@ -117,3 +117,5 @@ one('return at a yield in the binding of for-of', () => {
 });
 later('for await to the end', async () => { const [log, it] = closing(1); for await (const x of it) log.push(x); return log; });
 later('for await with break', async () => { const [log, it] = closing(5); for await (const x of it) break; log.push('after'); return log; });
+one('length with a pattern as the rest', () => ((...[a]) => a).length);
+one('continue of the first of two labels', () => (0, eval)('a: b: for (const x of [1]) continue a; 1'));
