@@ -9,7 +9,6 @@ import (
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/pause"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // A revoked build keeps its key, and the header of a state needs no secret, so that build can make a blob that follows the newest one.
@@ -65,7 +64,7 @@ func (c *stateCall) commitSuccessor(ctx context.Context, h stateHeader, own Dige
 	if err != nil {
 		return position{}, err
 	}
-	newest, err := c.askNewestVersion(ctx)
+	newest, err := c.ring.NewestVersionSince(ctx, time.Now()) // an earlier answer could precede a rotation
 	if err != nil {
 		return position{}, c.conn.explainError(ctx, err)
 	}
@@ -81,19 +80,6 @@ func (c *stateCall) commitSuccessor(ctx context.Context, h stateHeader, own Dige
 		"Its writer has stopped before the rotation, or a restore of the cluster has lost the commit, or a revoked build has forged it. "+
 		"Keep it. If no revoked build can have written it, the %s",
 		ErrStale, c.name, key.Version.Counter, newest, c.register.HowToAccept(own))
-}
-
-// askNewestVersion returns the newest key version by an answer that began after the call. An earlier answer could precede a rotation.
-func (c *stateCall) askNewestVersion(ctx context.Context) (uint64, error) {
-	keyState, err := c.policyKeys.NameAndRefresh(ctx, c.blobKeyName())
-	if err != nil {
-		return 0, c.ring.CheckRefusal(ctx, err)
-	}
-	hold := keyState.View()
-	if hold.Unconfirmed { // the restore may have lost a rotation
-		return 0, workloadkeys.ErrUnconfirmed
-	}
-	return hold.Live.Counter, nil
 }
 
 // awaitWriter returns the register's position once the blob no longer follows it, or after writerWait.

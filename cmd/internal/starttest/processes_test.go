@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sealing/pinned"
 	"github.com/claviger/claviger/internal/workload/startup"
 )
@@ -49,15 +50,19 @@ func (s *site) getenv(name string) string {
 	}[name]
 }
 
-func startProgram(ctx context.Context, s *site) error {
+func (s *site) openProgram(ctx context.Context) (*sealing.Keys, error) {
 	pin := *s.file
 	pin.Policy = s.policy
 	pin.MinEpoch = 1
 	raw, err := pin.Marshal()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	keys, err := pinned.Open(startup.OnFakeMachine(ctx, s.machine), pinned.Config{Pin: raw, Name: "orders", Getenv: s.getenv, Log: s.newLogger()})
+	return pinned.Open(startup.OnFakeMachine(ctx, s.machine), pinned.Config{Pin: raw, Name: "orders", Getenv: s.getenv, Log: s.newLogger()})
+}
+
+func startProgram(ctx context.Context, s *site) error {
+	keys, err := s.openProgram(ctx)
 	if err != nil {
 		return err
 	}
@@ -66,20 +71,24 @@ func startProgram(ctx context.Context, s *site) error {
 	return err
 }
 
-func startApp(ctx context.Context, s *site) error {
+func (s *site) runApp(ctx context.Context, start func(context.Context, *app.App) error) error {
 	raw, err := s.file.Marshal()
 	if err != nil {
 		return err
 	}
-	errStarted := errors.New("the app has started")
-	err = app.Run(startup.OnFakeMachine(ctx, s.machine), app.Config{
+	return app.Run(startup.OnFakeMachine(ctx, s.machine), app.Config{
 		Name:    "orders",
 		Cluster: raw,
 		Policy:  s.policy,
 		Getenv:  s.getenv,
 		Logger:  s.newLogger(),
-		Start:   func(context.Context, *app.App) error { return errStarted },
+		Start:   start,
 	})
+}
+
+func startApp(ctx context.Context, s *site) error {
+	errStarted := errors.New("the app has started")
+	err := s.runApp(ctx, func(context.Context, *app.App) error { return errStarted })
 	if errors.Is(err, errStarted) {
 		return nil
 	}
@@ -87,6 +96,10 @@ func startApp(ctx context.Context, s *site) error {
 }
 
 func startFunctionHost(ctx context.Context, s *site) error {
+	return s.runFunctionHost(ctx, func(*fnd.Service) {})
+}
+
+func (s *site) runFunctionHost(ctx context.Context, use func(*fnd.Service)) error {
 	machine := s.machine
 	machine.Log = s.newLogger()
 	machine.Collateral = &platform.Collateral{URL: s.vendors, AMDURL: s.vendors, InMemory: true}
@@ -104,7 +117,7 @@ func startFunctionHost(ctx context.Context, s *site) error {
 	}
 	host, err := fnd.Open(ctx, fnd.Params{
 		Platform: fnd.Platform{Place: place},
-		Data:     filepath.Join(s.dir, "data"),
+		Data:     filepath.Join(s.dir, "projects"),
 		Runtime:  s.policy,
 		Mode:     engine.Interpreter,
 		Shared:   shared,
@@ -115,6 +128,7 @@ func startFunctionHost(ctx context.Context, s *site) error {
 	if err != nil {
 		return err
 	}
+	use(host)
 	return host.Close()
 }
 
@@ -127,8 +141,13 @@ func (s *site) newDisk() string {
 
 // runGuestCommand runs a command of claviger-guest with the site's configuration.
 func (s *site) runGuestCommand(ctx context.Context, args ...string) error {
-	s.check(s.file.Create(filepath.Join(s.dir, "cluster.json")))
-	config := filepath.Join(s.dir, "guest.yaml")
+	return s.runGuestCommandWithLog(ctx, s.log, args...)
+}
+
+func (s *site) runGuestCommandWithLog(ctx context.Context, log io.Writer, args ...string) error {
+	dir := s.t.TempDir()
+	s.check(s.file.Create(filepath.Join(dir, "cluster.json")))
+	config := filepath.Join(dir, "guest.yaml")
 	text := "policy: " + s.policy + "\n"
 	if s.vendors != "" {
 		text += fmt.Sprintf("collateral: {dir: collateral, url: %q, amd_url: %[1]q}\n", s.vendors)
@@ -139,7 +158,7 @@ func (s *site) runGuestCommand(ctx context.Context, args ...string) error {
 		flagsAt = 1
 	}
 
-	streams := &cli.Streams{Out: io.Discard, Err: s.log}
+	streams := &cli.Streams{Out: io.Discard, Err: log}
 	source := func() guest.Source { return &guest.Hardware{Machine: s.machine} }
 	root := cli.Group("claviger-guest", "", guest.DiskCommand(streams, source), guest.AgentCommand(streams, source))
 	if code := cli.Run(ctx, root, streams, slices.Insert(args, flagsAt, "--config", config)); code != 0 {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
@@ -79,6 +80,28 @@ func newSite(t *testing.T, o outage, cause []string) *site {
 	return s
 }
 
+// newHealthySite returns a site with a TDX guest, whose cluster can be stopped and restored. A cluster with more nodes cannot be restored.
+func newHealthySite(t *testing.T, moreNodes ...string) (*site, *agenttest.Cluster) {
+	s := &site{t: t, dir: t.TempDir(), log: &causeLog{seen: make(chan struct{})}, onQuote: func() {}}
+	cluster := agenttest.NewCluster(t)
+	s.cluster = cluster.Nodes()
+	for _, slot := range moreNodes {
+		s.check(s.cluster.Start(t.Context(), slot))
+	}
+	_, err := s.cluster.AwaitVoters(t.Context(), 1+len(moreNodes))
+	s.check(err)
+	vm, err := fakevm.New(s.cluster.World, "c3-and-xeon", "server")
+	s.check(err)
+	vendors, err := fakevm.VendorServices(s.cluster.World, vm)
+	s.check(err)
+	s.vendors = s.serve(vendors)
+	s.policy = cluster.Allow("orders", s.entryOf(vm, s.vendors))
+	s.file = s.cluster.File()
+	s.machine = vm.Options()
+	s.machine.Kernel = tdxHost{vm, s}
+	return s, cluster
+}
+
 // runWithDatabase calls start while PostgreSQL is stopped, and starts the server at the end of the outage.
 func (s *site) runWithDatabase(start func() error) error {
 	server := postgrestest.Start(s.t)
@@ -117,8 +140,8 @@ func (s *site) startCluster(world *sim.World) {
 	}
 }
 
-// allowMachine creates the policy.
-func (s *site) allowMachine(vm *fakevm.VM, vendors string) {
+// entryOf returns the entry of a policy that allows a VM.
+func (s *site) entryOf(vm *fakevm.VM, vendors string) govern.Alternative {
 	ctx := s.t.Context()
 	machine := vm.Options()
 	machine.Collateral = &platform.Collateral{URL: vendors, AMDURL: vendors, InMemory: true}
@@ -133,12 +156,17 @@ func (s *site) allowMachine(vm *fakevm.VM, vendors string) {
 	s.check(err)
 	entry, err := govern.AlternativeOf(constraint)
 	s.check(err)
+	return entry
+}
 
+// allowMachine creates the policy.
+func (s *site) allowMachine(vm *fakevm.VM, vendors string) {
+	ctx := s.t.Context()
 	approver := governtest.New(1)
 	s.check(s.cluster.Operate(ctx, &api.Team{Name: "acme", Keys: [][]byte{approver.Wire()}, Policies: 1}))
 	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: s.cluster.Pins.ClusterID, Document: &govern.Document{
 		Policy:    "acme/orders",
-		Allow:     []govern.Alternative{entry},
+		Allow:     []govern.Alternative{s.entryOf(vm, vendors)},
 		Approvers: govern.Approvers{Threshold: 1, Keys: []string{approver.Text()}},
 	}}).Marshal()
 	s.check(err)

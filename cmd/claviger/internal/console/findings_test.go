@@ -255,3 +255,12 @@ func TestLoneVoterComesBeforeTheNodesThatHaveLeft(t *testing.T) {
 		t.Errorf("findings = %+v, want the lone voter, and then the two silent nodes", all)
 	}
 }
+
+func TestRefusedFunctionHostIsNoFaultOfTheNetwork(t *testing.T) {
+	t.Parallel()
+	seen := observations{cluster: clusterView(""), hosts: []hostView{functionHostView("fn-1", "admission")}}
+	all := seen.findings(testNow, nil)
+	if len(all) != 1 || !strings.HasPrefix(all[0].What, "The cluster refuses the function host") {
+		t.Errorf("got the findings %+v, want only the refusal", all)
+	}
+}

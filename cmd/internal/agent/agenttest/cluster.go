@@ -67,6 +67,9 @@ func Adopt(t testing.TB, nodes *simcluster.Cluster) *Cluster {
 	return c
 }
 
+// Nodes returns the cluster of the current epoch.
+func (c *Cluster) Nodes() *simcluster.Cluster { return c.nodes }
+
 func (c *Cluster) people() *client.Client {
 	people := Must(c.nodes.Client(nil))(c.t)
 	c.t.Cleanup(func() { people.Close() })

@@ -1,0 +1,67 @@
+package agent_test
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/tcp"
+	"github.com/claviger/claviger/internal/testing/faulttest"
+)
+
+// The node is real, and the time is fake. The test replaces the network of the whole process, so it must not be parallel.
+func TestIdleAgentAsksOnceForAllNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(tcp.Replace(new(faulttest.Network)))
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // goroutines that wait for a timeout end
+		quiet := slog.New(slog.DiscardHandler)
+		nodes := agenttest.Must(simcluster.Start(t.Context(), sim.NewWorld([32]byte{1}, time.Now), t.TempDir(), []string{"a"}, quiet))(t)
+		cfg := agenttest.Adopt(t, nodes).Guest("shop", "1h")
+		cfg.Offline = agent.DefaultOffline
+		cfg.Log = quiet
+		a := agenttest.Must(agent.New(t.Context(), cfg))(t)
+		go a.Run(t.Context(), nil, func() error { return nil })
+
+		const idle = 2 * time.Minute
+		inUse := 0
+		idleRequests := func(names int) int {
+			for ; inUse < names; inUse++ {
+				keys := agenttest.Must(a.Sealing.Keys(fmt.Sprint("name-", inUse)))(t)
+				t.Cleanup(func() { keys.Close() })
+				agenttest.Must(keys.Seal(t.Context(), nil, nil))(t)
+			}
+			before := countRequests(t, nodes)
+			time.Sleep(idle)
+			return countRequests(t, nodes) - before
+		}
+		one, many := idleRequests(1), idleRequests(32)
+		t.Logf("requests in %v: %d with one name, %d with 32", idle, one, many)
+		if one == 0 || 10*many > 11*one {
+			t.Errorf("got %d requests with 32 names, want at most 1.1 times the %d with one name", many, one)
+		}
+	})
+}
+
+// countRequests returns how many requests of the API the node has answered.
+func countRequests(t *testing.T, nodes *simcluster.Cluster) (count int) {
+	transport := &http.Transport{DialContext: tcp.Dialer{}.DialContext, DisableKeepAlives: true, DisableCompression: true}
+	reply := agenttest.Must((&http.Client{Transport: transport}).Get("http://" + nodes.Node("a").AdminAddr() + "/metrics"))(t)
+	defer reply.Body.Close()
+	for line := range strings.Lines(string(agenttest.Must(io.ReadAll(reply.Body))(t))) {
+		if strings.HasPrefix(line, "claviger_api_requests_total{") {
+			fields := strings.Fields(line)
+			count += agenttest.Must(strconv.Atoi(fields[len(fields)-1]))(t)
+		}
+	}
+	return count
+}
