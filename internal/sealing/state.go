@@ -1,6 +1,7 @@
 package sealing
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -138,7 +139,7 @@ func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit
 	if len(blob) == 0 {
 		current, err := c.readPosition(ctx, nil)
 		if err == nil && current.digest != own {
-			err = c.staleError("is missing", own, current)
+			err = c.staleError("is missing", nil, own, current)
 		}
 		return nil, err
 	}
@@ -150,9 +151,10 @@ func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit
 		return nil, fmt.Errorf("%w: it belongs to the state %q, and not to %q", seal.ErrForeign, h.name, name)
 	}
 
-	// 1. Ask the register before the key. After a restore, that shows the receipt to the cluster.
+	// 1. Ask the register before the key. After a restore, that shows the receipt to the cluster. The blob of another process
+	// may have been committed or accepted since the last answer.
 	current, isRecent := k.positions.recentAt(name, h.previous)
-	if !isRecent {
+	if !isRecent || !k.positions.prepared.has(own) {
 		current, err = c.readPosition(ctx, h.receipt)
 		if err != nil {
 			return nil, err
@@ -177,7 +179,7 @@ func (k *Keys) openState(ctx context.Context, name string, blob []byte, isCommit
 	case current.version > h.version && isCommit:
 		err = fmt.Errorf("%w: it has version %d, and %s is at version %d", ErrOvertaken, h.version, name, current.version)
 	default:
-		err = c.staleError(fmt.Sprint("has version ", h.version), own, current)
+		err = c.staleError(fmt.Sprint("has version ", h.version), blob[size:], own, current)
 	}
 	if err != nil {
 		clear(data)
@@ -228,8 +230,11 @@ func (c *stateCall) notePosition(version uint64, digest Digest, askedAt time.Tim
 }
 
 // staleError warns before it names the command that accepts the blob, because the host chooses which blob the program gets.
-func (c *stateCall) staleError(blobIs string, own Digest, current position) error {
+func (c *stateCall) staleError(blobIs string, sealed []byte, own Digest, current position) error {
 	effect := "Accepting this blob ROLLS BACK the state, and undoes every later update"
+	if key, err := seal.Inspect(bytes.NewReader(sealed)); err == nil {
+		effect += fmt.Sprintf(". Check where it comes from, because a revoked build that knows key version %d can have forged it", key.Version.Counter)
+	}
 	if own == emptyDigest {
 		effect = "Accepting the missing blob RESETS the state to empty, and undoes every update"
 	}

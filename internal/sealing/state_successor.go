@@ -76,10 +76,20 @@ func (c *stateCall) commitSuccessor(ctx context.Context, h stateHeader, own Dige
 	if err != nil || !h.follows(current) {
 		return current, err
 	}
-	return position{}, fmt.Errorf("%w: the cluster has no commit of this blob of %s, and it has key version %d, although the newest is %d. "+
+	return position{}, c.oldKeyError(own, key.Version.Counter, newest)
+}
+
+// oldKeyError refuses a successor that has an old key version. After a restore, later blobs may have been committed too.
+func (c *stateCall) oldKeyError(own Digest, keyVersion, newest uint64) error {
+	advice := "Keep it"
+	if c.register.Provisional() {
+		advice = "Keep it, but look for a newer copy first: the cluster has been restored, and if the host is hiding one, " +
+			"accepting this blob ROLLS BACK the state"
+	}
+	return fmt.Errorf("%w: the cluster has no commit of this blob of %s, and it has key version %d, although the newest is %d. "+
 		"Its writer has stopped before the rotation, or a restore of the cluster has lost the commit, or a revoked build has forged it. "+
-		"Keep it. If no revoked build can have written it, the %s",
-		ErrStale, c.name, key.Version.Counter, newest, c.register.HowToAccept(own))
+		"%s. If no revoked build can have written it, the %s",
+		ErrStale, c.name, keyVersion, newest, advice, c.register.HowToAccept(own))
 }
 
 // awaitWriter returns the register's position once the blob no longer follows it, or after writerWait.

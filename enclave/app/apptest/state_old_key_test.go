@@ -212,9 +212,44 @@ func TestOldKeyIsRefusedUntilTheRepairIsFinished(t *testing.T) {
 
 		// The approvers need not wait for the repair if they trust a blob.
 		acceptState(b.t, b.policy, "orders/state/balance", forged)
-		time.Sleep(2 * time.Second)
 		b.disk = honestDisk(forged)
 		b.want(keys, "1000000")
+	})
+}
+
+// A blob that follows nothing gets the error of an old copy, whose command would accept it too.
+func TestStaleErrorWarnsOfAForgery(t *testing.T) {
+	withBalance(t, func(b *balance) {
+		oldKey := keepFirstKey(b.t, b.site, b.build)
+		b.revokeAndRotate()
+		keys := b.start("new")
+		mustSucceed(b.t, b.add(keys, "a"), b.add(keys, "b"))
+		_, err := keys.ReadState(b.t.Context(), "balance", honestDisk(forgeSuccessor(b.t, oldKey, "balance", 1, nil)))
+		if !errors.Is(err, claviger.ErrStale) || !strings.Contains(err.Error(), "a revoked build that knows key version 1 can have forged it") {
+			b.t.Errorf("a forged earlier blob: got %v, want ErrStale with a warning of a forgery", err)
+		}
+	})
+}
+
+// The restore has lost two commits, and the host shows the first. Accepting that would shut out the second.
+func TestLostCommitWarnsOfANewerBlob(t *testing.T) {
+	withBalance(t, func(b *balance) {
+		mustSucceed(b.t, b.add(b.start("first"), "a"))
+		restore := takeSnapshot(b.t, b.site, b.site.recoverAndClose)
+		writer := b.start("writer")
+		mustSucceed(b.t, b.add(writer, "b"))
+		older := b.disk.blob
+		mustSucceed(b.t, b.add(writer, "c"), writer.Close())
+		restore()
+		b.site.signRepair(governtest.Person.Confirm)
+		b.policy.Rotate()
+
+		_, err := b.start("reader").ReadState(b.t.Context(), "balance", honestDisk(older))
+		for _, text := range []string{"has no commit of this blob", "ROLLS BACK"} {
+			if !errors.Is(err, claviger.ErrStale) || !strings.Contains(err.Error(), text) {
+				b.t.Errorf("the older blob: got %v, want ErrStale with %q", err, text)
+			}
+		}
 	})
 }
 

@@ -52,6 +52,7 @@ func Describe(name, owner string, accept api.ID, version uint64) []string {
 	effect := []string{
 		"an older copy ROLLS BACK the data, and an empty one RESETS it",
 		"if data was written after this state, ALL of that is permanently lost",
+		"a revoked build can FORGE a copy with its old keys: check where this one comes from",
 	}
 	if accept == missingBlob {
 		effect = []string{"that is the hash of a missing blob, so this RESETS the state to empty", "ALL its data is permanently lost"}

@@ -28,7 +28,7 @@ func TestHandoverIsNotDescribedAsABackup(t *testing.T) {
 // A host that deletes or replaces a file makes the workload print a command that accepts the loss.
 func TestAcceptanceNamesItsEffectAndTheHost(t *testing.T) {
 	t.Parallel()
-	for effect, digest := range map[string]api.ID{"RESETS the state to empty": sha256.Sum256(nil), "ROLLS BACK": {1}} {
+	for effect, digest := range map[string]api.ID{"RESETS the state to empty": sha256.Sum256(nil), "ROLLS BACK": {1}, "can FORGE": {2}} {
 		says := strings.Join(Describe("orders/state/count", "acme/orders", digest, 3), "\n")
 		for _, want := range []string{effect, "the host can hide the newest copy", "look for that copy first"} {
 			if !strings.Contains(says, want) {
