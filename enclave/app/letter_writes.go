@@ -74,8 +74,8 @@ func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
 		if s.fileSystem != nil {
 			n += s.fileSystem.Changes()
 		}
-		if name == ownMapName || s.openMap == nil {
-			continue // the app's own map is part of the letter's transaction
+		if name == ownMapName || name == indexMapName || s.openMap == nil {
+			continue // the app's own map is part of the letter's transaction, and no handler writes to the index
 		}
 		if s.fileSystem != nil && !s.givenToApp {
 			// Only the file system writes to this map, and its own commits do not count as changes.

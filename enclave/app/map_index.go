@@ -9,12 +9,15 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 )
 
 // A database can hide a store from its listing, and the cluster cannot list the names of registers. So an app in a database keeps
 // the names of its maps as the keys of one more map, the index. The index's own register shows whether it is hidden or outdated.
 
 const indexMapName = "claviger-maps"
+
+const unrecordedWarning = "a map could not be recorded for backups, so the database could hide it from them"
 
 // getIndexedMap implements App.Map.
 func (ms *mapSet) getIndexedMap(ctx context.Context, name string) (*persist.Map, error) {
@@ -31,17 +34,36 @@ func (ms *mapSet) getIndexedMap(ctx context.Context, name string) (*persist.Map,
 	}
 	if err := ms.addToIndex(ctx, name); err != nil {
 		// The database can cause this error on purpose, so a new map gets no data without its entry. But a lost index must not
-		// lock the app out of its data, and neither must a policy that lists its keys. Backups report both.
+		// lock the app out of its data, and neither must a policy that cannot have an index.
 		stats, statsErr := m.Stats()
 		hasData := statsErr == nil && stats.Entries > 0
-		isDenied := errors.Is(err, &api.Problem{Code: api.CodePolicyDenied})
-		if ctx.Err() != nil || (!hasData && !isDenied) {
+		if ctx.Err() != nil || (!hasData && !ms.policyPreventsIndex(ctx, err)) {
 			return nil, fmt.Errorf("app: recording the map %q for backups: %w", name, err)
 		}
-		ms.app.Log.Warn("a map could not be recorded for backups", "map", name, "error", err)
+		ms.app.Log.Warn(unrecordedWarning, "map", name, "error", err)
 	}
 	indexed.Store(name, nil)
 	return m, nil
+}
+
+// policyPreventsIndex reports whether the index has failed because the policy does not list its key, or has no register left. A
+// machine's daily quota does not count, because the host can use that up.
+func (ms *mapSet) policyPreventsIndex(ctx context.Context, indexErr error) bool {
+	if !errors.Is(indexErr, client.ErrRegisterRoom) {
+		return errors.Is(indexErr, &api.Problem{Code: api.CodePolicyDenied})
+	}
+	quota, err := ms.app.Cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: ms.app.Policy})
+	return err == nil && quota.Registers >= quota.Limit
+}
+
+// recordBeforeMigration records a map that is about to enter the database. The app may not ask for it before the next backup.
+func (ms *mapSet) recordBeforeMigration(ctx context.Context, name string) {
+	if name == ownMapName || name == indexMapName {
+		return
+	}
+	if err := ms.addToIndex(ctx, name); err != nil {
+		ms.app.Log.Warn(unrecordedWarning, "map", name, "error", err)
+	}
 }
 
 // addToIndex records maps. It commits nothing if they are recorded already.

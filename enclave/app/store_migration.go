@@ -51,6 +51,7 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 		if err := checkNoFileSystem(ctx, m); err != nil {
 			return err
 		}
+		a.maps.recordBeforeMigration(ctx, name)
 		// If people have accepted this map after a restore, reset the key versions now. The copy in the database will not show that
 		// acceptance.
 		return a.keys.history.applyAcceptance(ctx, name, m)

@@ -10,11 +10,14 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/app/apptest"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // hidingTable is a database that denies having some of its stores.
@@ -87,7 +90,7 @@ func TestDatabaseCannotHideAMapFromABackup(t *testing.T) {
 	wantLeftOut(t, backUp(t, second), "shop-claviger-maps")
 }
 
-// Maps in files are not in the index, like those of earlier releases. A backup migrates them, and App.Map never returns them.
+// The map is not in the index, like those of earlier releases, and the app does not ask for it again.
 func TestBackupRecordsTheMapsThatItFinds(t *testing.T) {
 	t.Parallel()
 	site, shop := apptest.New(t), app.Config{Name: "shop"}
@@ -96,13 +99,110 @@ func TestBackupRecordsTheMapsThatItFinds(t *testing.T) {
 	appendToMap(t, running.App, "old", "data")
 	running.Stop()
 	table := &hidingTable{Table: new(persisttest.Table)}
+	shop.Table = tableWithoutIndex{table.Table}
+	running = first.Start(shop)
+	appendToMap(t, running.App, "old", "")
+	running.Stop()
+
 	shop.Table = table
 	startUntilReady(first, shop)
 	wantLeftOut(t, backUp(t, first))
+	table.hide("shop-old")
+	startUntilReady(second, shop)
+	wantLeftOut(t, backUp(t, second), "shop-old")
+}
+
+// tableWithoutIndex is a database that refuses to store the index.
+type tableWithoutIndex struct{ *persisttest.Table }
+
+func (w tableWithoutIndex) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	if store == "shop-claviger-maps" {
+		return errors.New("refused")
+	}
+	return w.Table.Commit(ctx, store, c)
+}
+
+// No backup has seen the map in the database, and the app has not asked for it since it was in files.
+func TestMigrationRecordsAMap(t *testing.T) {
+	t.Parallel()
+	site, shop := apptest.New(t), app.Config{Name: "shop"}
+	policy := site.Policy(shop)
+	shop.Policy = policy.Constraint()
+	first, second := site.Machine("first"), site.Machine("second")
+	running := first.Start(shop)
+	appendToMap(t, running.App, "", "data")
+	appendToMap(t, running.App, "old", "data")
+	if _, err := running.App.Key(t.Context(), "k", "aes-256"); err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+	policy.Rotate() // so the next start opens every map
+	table := &hidingTable{Table: new(persisttest.Table)}
+	shop.Table = table
+	startUntilReady(first, shop).Stop()
 
 	table.hide("shop-old")
 	startUntilReady(second, shop)
 	wantLeftOut(t, backUp(t, second), "shop-old")
+}
+
+// Recording a map is no change by the handler that has asked for it.
+func TestIndexIsNoEffectOfAMessage(t *testing.T) {
+	t.Parallel()
+	var running *apptest.Running
+	fail := func(ctx context.Context, _ *app.Tx, _ *app.Letter) error {
+		_, err := running.App.Map(ctx, "new")
+		return errors.Join(err, errors.New("failed"))
+	}
+	shop := app.Config{Name: "shop", Table: new(persisttest.Table), Topics: map[string]app.Topic{"fail": {Handle: fail}}}
+	running = apptest.New(t).Machine("m").Start(shop)
+	if _, err := running.Client().Call(t.Context(), "fail", nil); err == nil || !strings.Contains(err.Error(), "nothing happened") {
+		t.Errorf("a failed message that has only opened a map: got %v, want that nothing happened", err)
+	}
+}
+
+// The app's maps have taken the last registers, as they could before there was an index.
+func TestAppWorksWithoutRoomForTheIndex(t *testing.T) {
+	t.Parallel()
+	site, shop := apptest.New(t), app.Config{Name: "shop", Table: new(persisttest.Table)}
+	policy := site.Policy(shop)
+	shop.Policy = policy.Constraint()
+	m := site.Machine("m")
+	running := startUntilReady(m, shop)
+	appendToMap(t, running.App, "", "data")
+	if _, err := running.App.Key(t.Context(), "k", "aes-256"); err != nil {
+		t.Fatal(err)
+	}
+	leaveOneRegister(t, running.App)
+	appendToMap(t, running.App, "last", "kept")
+	wantLeftOut(t, backUp(t, m), "shop-claviger-maps")
+	running.Stop()
+
+	policy.Rotate()
+	if got := appendToMap(t, startUntilReady(m, shop).App, "last", ""); got != "kept" {
+		t.Errorf("the map has %q after a rotation, want kept", got)
+	}
+}
+
+func leaveOneRegister(t *testing.T, a *app.App) {
+	count, err := a.Cluster.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: a.Policy})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var group errgroup.Group
+	group.SetLimit(1024)
+	for i := range count.Limit - count.Registers - 1 {
+		group.Go(func() error {
+			r, err := a.Cluster.Register(a.Policy, fmt.Sprint("filler/", i))
+			if err != nil {
+				return err
+			}
+			return r.Swap(t.Context(), 1, [32]byte{1})
+		})
+	}
+	if err := group.Wait(); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestLostIndexStopsOnlyNewMaps(t *testing.T) {
