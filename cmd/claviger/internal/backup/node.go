@@ -29,6 +29,7 @@ import (
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/redact"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // nodeFlags holds the flags for reaching a function host through its management API.
@@ -143,16 +144,25 @@ func (h *managedHost) verifyNewBackup(ctx context.Context, b *backup.Backup, rep
 		if err != nil {
 			return connect.Unreached(err)
 		}
-		return reply.checkProof(b.Manifest, key.PublicKey, v)
+		versions, err := c.Client.Versions(ctx, api.VersionsRequest{Constraint: b.Constraint})
+		if err != nil {
+			return connect.Unreached(err)
+		}
+		return reply.checkProof(b.Manifest, key.PublicKey, versions.Live.Counter, v)
 	})
 }
 
 // checkProof refuses a wrong proof. A missing one is only recorded in v, so that a host can be backed up before its update.
-func (r hostReply) checkProof(m *backup.Manifest, key ed25519.PublicKey, v *report) error {
+// So is one from before the newest key version: a revoked build could have made it, but a rotation may also have met a true backup.
+func (r hostReply) checkProof(m *backup.Manifest, key ed25519.PublicKey, newestKey uint64, v *report) error {
 	if r.proof == "" {
 		v.Doubt = "it can be restored, but it may be an earlier backup, because the reply has no proof that it is new. " +
 			"Function hosts up to 0.14.0 send none: check the backup's time, update the host, and back it up again"
 		return nil
+	}
+	if signer := m.KeyRequest().Version.Counter; signer < newestKey {
+		v.Doubt = fmt.Sprintf("it is signed with key version %d, although the newest is %d. Unless the keys were rotated during this command, "+
+			"a revoked build may have made it: do not restore it, and make another backup", signer, newestKey)
 	}
 	return m.VerifyProof(key, r.nonce, r.proof)
 }
