@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -116,6 +117,12 @@ func (w clonedHost) readReport() (string, error) {
 	return "", errors.New("the function has sent nothing")
 }
 
+// readScheduledReport also lets the next run begin. That one is already committed when the other clone continues.
+func (w clonedHost) readScheduledReport() (string, error) {
+	defer time.Sleep(time.Minute)
+	return w.readReport()
+}
+
 func (w clonedHost) readFetch() (string, error) {
 	called := make(chan struct{})
 	defer func() { <-called }()
@@ -168,6 +175,9 @@ func (e entrance) starter(t *testing.T) clonetest.Start {
 		w.owner = owner
 		if machine.Number == 0 {
 			must(w.caller().DeployWith(t.Context(), owner, "p", []byte(e.code), 1, e.settings))
+			if e.settings.Schedules != nil {
+				time.Sleep(time.Minute) // the first run begins
+			}
 		}
 		_, _ = w.callForString("version") // opens the project
 		return clonetest.Process{
@@ -187,13 +197,47 @@ func TestNoAnswerFromAnOutdatedCopy(t *testing.T) {
 		"fetch":          {code: "v1", write: clonedHost.putEntry, read: clonedHost.readFetch},
 		"refusal":        {code: "v1", write: clonedHost.deployValue, read: clonedHost.readRefusal},
 		"worker":         {code: "ClavigerWorker", write: clonedHost.putEntry, read: clonedHost.readFromWorker},
-		"scheduled call": {code: "v1", settings: everyMinute, write: clonedHost.putEntry, read: clonedHost.readReport},
+		"scheduled call": {code: "v1", settings: everyMinute, write: clonedHost.putEntry, read: clonedHost.readScheduledReport},
 	} {
 		t.Run(name+" on files", func(t *testing.T) { clonetest.Run(t, e.starter(t)) })
 		if e.settings.Schedules == nil { // in a database, only one of the hosts runs a schedule
 			t.Run(name+" in a database", func(t *testing.T) { clonetest.RunOnTable(t, e.starter(t)) })
 		}
 	}
+}
+
+// lateRegister delays the answers to its reads by a second.
+type lateRegister struct{ persist.RemovableRegister }
+
+func (r lateRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	defer time.Sleep(time.Second)
+	return r.RemovableRegister.Read(ctx)
+}
+
+// Two calls find the loaded code outdated. The earlier one loads code that was replaced before the later one arrived.
+func TestCallDoesNotRelyOnAnEarlierCallsReload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1)
+		direct := s.cfg.Registers
+		s.cfg.Registers = func(id client.ProjectID) persist.Register {
+			return lateRegister{direct(id).(persist.RemovableRegister)}
+		}
+		late := s.addHost()
+		s.partitionHosts()
+		s.deploy("p", "v1", 1)
+		mustCall(t, late.client("p", "v1"), "version")
+		s.deploy("p", "v2", 2)
+		earlier, later := late.client("p", "v2"), late.client("p", "v2")
+		renewSession(t, earlier)
+		renewSession(t, later)
+
+		var wg sync.WaitGroup
+		wg.Go(func() { _, _ = earlier.Call(t.Context(), "version", args()) })
+		time.Sleep(time.Second / 2)
+		s.deploy("p", "v3", 3)
+		expectRefusal(t, later, client.CodeHashMismatch, "version")
+		wg.Wait()
+	})
 }
 
 // watchedRegister counts its reads, which hang while down is set.

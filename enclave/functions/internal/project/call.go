@@ -92,8 +92,9 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		if ctx.Err() != nil {
 			return c.refusalReply(wire.Refuse(wire.CodeDeadline, "the call was cancelled before it started"))
 		}
-		_, isRefusal := err.(*wire.CallError)
-		c.needsRestart = (c.optimistic || c.deferred) && isRefusal
+		refused, isRefusal := err.(*wire.CallError)
+		mayBeOutdated := isRefusal && refused.Code != wire.CodeOlderState // that one only says that this copy is outdated
+		c.needsRestart = (c.optimistic && isRefusal) || (c.deferred && mayBeOutdated)
 		return c.refusalReply(withoutLoadDiagnostics(p.refusalFor(err)))
 	}
 	c.current = current

@@ -214,10 +214,12 @@ func (p *Project) syncWithStore(ctx context.Context) error {
 	}
 
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.store != store || p.current != current { // another goroutine has been faster
-		return nil
+	if p.store != store || p.current != current {
+		// Another goroutine has been faster, but it may have loaded a deployment that was replaced before this call arrived.
+		p.mu.Unlock()
+		return p.syncWithStore(ctx)
 	}
+	defer p.mu.Unlock()
 	return p.reloadCode(ctx)
 }
 
