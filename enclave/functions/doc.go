@@ -78,7 +78,8 @@
 // # Rollback protection
 //
 // With [Config.Registers], the untrusted host cannot restore an older copy of a project's files, or delete them and replay
-// an old deployment. Clients refuse a project with data that has no register. A client also detects data that is
+// an old deployment. Nor does a process answer once another copy of its files has committed: each call commits or reads the
+// register before anything leaves. Clients refuse a project with data that has no register. A client also detects data that is
 // older than it has seen ([client.ErrOlderState]), for example after a backup was accepted.
 //
 // # Versions of the protocol

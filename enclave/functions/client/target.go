@@ -33,8 +33,8 @@ type Target struct {
 	// TellOwner lets the project's owner read the logs and errors of the calls, if the owner has asked for that with
 	// Settings.Logs.
 	TellOwner bool
-	// Registered makes the runtime ask the cluster before each call whether it has the newest data. That also detects an outdated
-	// process that the host keeps running. Even without it, a call is refused unless the project's data has a rollback register.
+	// Registered makes a runtime of release 0.14.0 or earlier ask the cluster for each call whether it has the newest data. Later
+	// runtimes always ask. Even without it, a call is refused unless the project's data has a rollback register.
 	Registered bool
 	// NoFreshnessUnsafe accepts a host that keeps the project without a rollback register, and so can roll it back or reset it. It is
 	// for tests without a cluster. Registered overrides it.

@@ -16,9 +16,9 @@ let secret = '';
 
 async function connect(): Promise<Client> {
 	const setting = await (await fetch('setting.json')).json() as Setting;
-	// The host could undo a "take back" with older data. registered and memory make the client refuse that.
+	// The host could undo a "take back" with older data. memory makes the client refuse that.
 	const memory = { load: () => localStorage.getItem('files'), save: (text: string) => { localStorage.setItem('files', text); } };
-	return new Client({ ...setting, registered: true, memory });
+	return new Client({ ...setting, memory });
 }
 
 async function send(method: string, path: string, body: BodyInit | null = null): Promise<Response> {
