@@ -242,7 +242,7 @@ func TestBackupOfAnOutdatedCloneLeavesItOut(t *testing.T) {
 	var file strings.Builder
 	err := backup.Fetch(t.Context(), forgotten.Dir(), "", backup.Request{}, &file)
 	if err == nil && !strings.Contains(file.String(), `"left_out"`) {
-		t.Error("the outdated app has made a backup that looks complete")
+		t.Fatal("the outdated app has made a backup that looks complete")
 	}
 	if err := outdated.Wait(); !errors.Is(err, persist.ErrConflict) {
 		t.Errorf("the outdated app has ended with %v, want ErrConflict", err)
