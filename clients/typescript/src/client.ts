@@ -39,8 +39,8 @@ export interface Options {
 	/** Stores the newest state that was seen, to detect a rollback across page loads. By default, only this Client remembers that state. */
 	memory?: Memory;
 	/**
-	 * Makes a runtime of release 0.14.0 or earlier ask the cluster for each call whether it has the newest data. Later runtimes always
-	 * ask. Even without it, a call is refused unless the project's data has a rollback register.
+	 * Matters only for a project with `data: none`: the runtime then asks the cluster for each call whether its store is the newest copy.
+	 * For a project with data, it always does, and refuses the call unless the data has a rollback register.
 	 */
 	registered?: boolean;
 	/** Has no effect. The client never repeats a call that may have run. */

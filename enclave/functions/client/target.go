@@ -33,8 +33,8 @@ type Target struct {
 	// TellOwner lets the project's owner read the logs and errors of the calls, if the owner has asked for that with
 	// Settings.Logs.
 	TellOwner bool
-	// Registered makes a runtime of release 0.14.0 or earlier ask the cluster for each call whether it has the newest data. Later
-	// runtimes always ask. Even without it, a call is refused unless the project's data has a rollback register.
+	// Registered matters only for a project with DataNone: the runtime then asks the cluster for each call whether its store is the
+	// newest copy. For a project with data, it always does, and refuses the call unless the data has a rollback register.
 	Registered bool
 	// NoFreshnessUnsafe accepts a host that keeps the project without a rollback register, and so can roll it back or reset it. It is
 	// for tests without a cluster. Registered overrides it.
