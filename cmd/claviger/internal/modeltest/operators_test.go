@@ -133,7 +133,7 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 		for _, q := range report.Questions {
 			switch {
 			case q.Kind == govern.RetireKeys && retire && o.areDisabled(q.Says):
-				retirement = append(retirement, "--repeat", q.ID)
+				retirement = append(retirement, "--repeat", q.ID, "--lose-data-unsafe")
 			case q.Kind == govern.Change && strings.Contains(strings.Join(q.Says, " "), "have confirmed the policy"): // after an excuse
 				answers = append(answers, "--repeat", q.ID)
 				tried["repeat "+q.ID] = true

@@ -276,7 +276,7 @@ type repairAdvice struct {
 
 // repairPolicy repeats all lost statements of acme/shop, and opens it. It returns the preview.
 func (s *revokedSite) repairPolicy(flags string) (preview string) {
-	line := "repair --key @ann --key @ben" + byOtherApprovers + flags
+	line := "repair --lose-data-unsafe --key @ann --key @ben" + byOtherApprovers + flags
 	var advice struct{ Policies []repairAdvice }
 	must(s.t, json.Unmarshal([]byte(s.runCommand(line+" --dry-run --json").stdout), &advice)) // it exits with 4 if work is left
 	for _, policy := range advice.Policies {

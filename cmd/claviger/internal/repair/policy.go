@@ -312,10 +312,26 @@ func (r *policyRepair) plan(ctx context.Context) error {
 	}
 	isIdle := len(r.Steps)+len(r.Questions)+len(r.Tasks) == 0 && !r.Unconfirmed && r.progress.ID.IsZero()
 	r.isLeftOut = isIdle && !r.isNamed() && !r.seen[r.Policy] && !r.allStarted && len(r.newRepeats()) == 0
-	if r.shouldSign() && !r.handoverUnsafe && (slices.ContainsFunc(r.steps, history.Step.ExceedsJournal) || (r.Closed && r.current != nil && p.PermitsMore)) {
+	if !r.shouldSign() {
+		return nil
+	}
+	return r.checkUnsafeFlags(p)
+}
+
+// checkUnsafeFlags refuses a chain with a risk that the command line has not accepted.
+func (r *policyRepair) checkUnsafeFlags(p *history.Plan) error {
+	if !r.handoverUnsafe && (slices.ContainsFunc(r.steps, history.Step.ExceedsJournal) || (r.Closed && r.current != nil && p.PermitsMore)) {
 		r.showPlan()
 		return fmt.Errorf("nothing was signed: repeating a lost handover would allow a revoked build or a disabled key version, or replace a key that is in use.\n"+
 			"Give up the handover and its data with --skip, or accept that:\n  %s", r.repairCommand(r.keyFlags(), "--handover-unsafe"))
+	}
+	retires := slices.ContainsFunc(r.steps, func(step history.Step) bool { return step.Kind == govern.RetireKeys })
+	if retires && !r.loseDataUnsafe {
+		r.showPlan()
+		id := shortID(p.Retirement.ID)
+		return fmt.Errorf("the retirement was not signed: it would destroy the key versions up to %d for good, and no holder stops it.\n"+
+			"Give it up with --skip %s, or accept that:\n  %s",
+			p.Retirement.Counter, id, r.repairCommand(r.keyFlags(), "--repeat", id, "--lose-data-unsafe"))
 	}
 	return nil
 }

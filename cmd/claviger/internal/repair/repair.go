@@ -29,6 +29,7 @@ type flags struct {
 	out                        string
 	dryRun, ignoreDamaged      bool
 	allStarted, handoverUnsafe bool
+	loseDataUnsafe             bool
 
 	connection []string // the flags that select the cluster, for printed commands
 }
@@ -94,6 +95,7 @@ of --journal, or those in the current folder and in ~/.ssh.`,
 	set.BoolVar(&f.allStarted, "all-started", false, "declare that every workload has started and used its keys since the recovery")
 	set.BoolVar(&f.handoverUnsafe, "handover-unsafe", false,
 		"repeat a lost handover although that allows a revoked build for a while, or replaces a key")
+	set.BoolVar(&f.loseDataUnsafe, "lose-data-unsafe", false, "required to repeat a lost retirement: accept that all data that needs its keys is lost")
 	set.BoolVar(&f.dryRun, "dry-run", false, "use --key only to read")
 	set.BoolVar(&f.ignoreDamaged, "ignore-damaged", false, "continue without the journal entries that cannot be verified")
 	return cmd

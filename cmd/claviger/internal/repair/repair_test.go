@@ -82,7 +82,7 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 		if p := s.readPolicy(); p.Disabled != 1 || p.Retired != 0 || len(r.Questions) != 1 {
 			s.t.Fatalf("disabled %d, retired %d, report %+v; want version 1 disabled, and only a question about its retirement", p.Disabled, p.Retired, r)
 		}
-		s.mustRun("repair acme/shop --repeat "+r.Questions[0].ID.String()+bothKeys, "LOSES THE DATA")
+		s.mustRun("repair acme/shop --lose-data-unsafe --repeat "+r.Questions[0].ID.String()+bothKeys, "LOSES THE DATA")
 		if s.readPolicy().Retired != 1 {
 			s.t.Error("the version is not retired")
 		}

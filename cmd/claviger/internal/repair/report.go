@@ -227,7 +227,11 @@ func (r *policyRepair) showPlan() {
 	}
 	table.List("warning", r.Warnings.TextsBeyond(stepLines))
 	for _, q := range r.Questions {
-		writeItem(&text, "question", string(q.Kind), q.ID, append(q.Says, "answer with --repeat "+shortID(q.ID)+" or --skip "+shortID(q.ID)))
+		repeat := "--repeat " + shortID(q.ID)
+		if q.Kind == govern.RetireKeys {
+			repeat += " --lose-data-unsafe"
+		}
+		writeItem(&text, "question", string(q.Kind), q.ID, append(q.Says, "answer with "+repeat+" or --skip "+shortID(q.ID)))
 	}
 	r.writeTasks(&text, r.Tasks)
 	r.show(text.String())

@@ -70,7 +70,13 @@ func TestLostRetirementIsRepeatedUnderTodaysRules(t *testing.T) {
 				if c.enablesItOnce {
 					s.mustRun("key enable acme/shop" + bothKeys)
 				}
-				s.mustRun("repair acme/shop --repeat "+r.Questions[0].ID.String()+bothKeys, "LOSES THE DATA")
+				repeat := "--repeat " + shortID(r.Questions[0].ID)
+				s.expectExit(1, "repair acme/shop "+repeat+bothKeys, repeat+" --lose-data-unsafe")
+				s.runRepair("acme/shop --lose-data-unsafe" + bothKeys)
+				if retired := s.readPolicy().Retired; retired != 0 {
+					s.t.Fatalf("retired counter = %d after only one of the two flags, want 0", retired)
+				}
+				s.mustRun("repair acme/shop --lose-data-unsafe "+repeat+bothKeys, "LOSES THE DATA")
 				if retired := s.readPolicy().Retired; retired != 1 {
 					s.t.Errorf("retired counter = %d, want 1", retired)
 				}

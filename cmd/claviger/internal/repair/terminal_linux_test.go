@@ -64,6 +64,19 @@ func TestQuestionsAtATerminal(t *testing.T) {
 	})
 }
 
+func TestTypedAnswerRetiresNothingWithoutTheUnsafeFlag(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		s.loseChanges(func() { s.recordRetirementOfEarlierRelease("") })
+		s.runRepair("acme/shop" + bothKeys)
+		s.startAtTerminal("repair acme/shop"+bothKeys, "repeat\nyes\n")(1, "the retirement was not signed")
+		if retired := s.readPolicy().Retired; retired != 0 {
+			s.t.Errorf("retired counter = %d, want 0", retired)
+		}
+	})
+}
+
 func TestReopeningAtATerminalNeedsAYes(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("new"))
