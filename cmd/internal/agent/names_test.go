@@ -52,13 +52,14 @@ func TestIdleAgentAsksOnceForAllNames(t *testing.T) {
 	})
 }
 
-// countRequests returns how many requests of the API the node has answered.
+// countRequests returns how many requests of the API the node has answered. It omits the requests with which idle clients,
+// such as the approvers', look up the members.
 func countRequests(t *testing.T, nodes *simcluster.Cluster) (count int) {
 	transport := &http.Transport{DialContext: tcp.Dialer{}.DialContext, DisableKeepAlives: true, DisableCompression: true}
 	reply := agenttest.Must((&http.Client{Transport: transport}).Get("http://" + nodes.Node("a").AdminAddr() + "/metrics"))(t)
 	defer reply.Body.Close()
 	for line := range strings.Lines(string(agenttest.Must(io.ReadAll(reply.Body))(t))) {
-		if strings.HasPrefix(line, "claviger_api_requests_total{") {
+		if strings.HasPrefix(line, "claviger_api_requests_total{") && !strings.Contains(line, "GET /v1/cluster") {
 			fields := strings.Fields(line)
 			count += agenttest.Must(strconv.Atoi(fields[len(fields)-1]))(t)
 		}
