@@ -26,7 +26,8 @@ func checkKeyRequest(req api.KeyRequest) (policy.Constraint, error) {
 		return constraint, nil
 	}
 	return policy.Constraint{}, fmt.Errorf("%w, so a recovery or a rotation would change the key. "+
-		"For new data, set Version to api.Version{Generation: %d, Counter: %d}. For existing data, set it to the version of the reply "+
-		"that gave its key. To get the newest key on purpose, set Newest",
+		"For new data, set Version to api.Version{Generation: %d, Counter: %d}, or after a rotation to the current counter, because a "+
+		"revoked build may know earlier keys. For existing data, set it to the version of the reply that gave its key. "+
+		"To get the newest key on purpose, set Newest",
 		ErrOpenVersion, max(req.Version.Generation, api.FirstGeneration), max(req.Version.Counter, 1))
 }

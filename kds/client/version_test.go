@@ -19,6 +19,7 @@ func TestRequestMustNameItsVersion(t *testing.T) {
 		"no version":          {api.KeyRequest{Constraint: inline}, "Generation: 1, Counter: 1"},
 		"only a counter":      {api.KeyRequest{Constraint: governed, Version: api.Version{Counter: 3}}, "Generation: 1, Counter: 3"},
 		"only a generation":   {api.KeyRequest{Constraint: governed, Version: api.Version{Generation: 2}}, "Generation: 2, Counter: 1"},
+		"perhaps rotated":     {api.KeyRequest{Constraint: governed}, "after a rotation to the current counter"},
 		"only a root":         {api.KeyRequest{Constraint: governed, Root: api.ID{2}}, "Counter: 1"},
 		"both numbers":        {api.KeyRequest{Constraint: governed, Version: api.Version{Generation: 1, Counter: 2}}, ""},
 		"root and counter":    {api.KeyRequest{Constraint: governed, Version: api.Version{Counter: 2}, Root: api.ID{2}}, ""},
