@@ -12,7 +12,7 @@ import (
 // Builds of earlier software releases, and programs that use kds/client directly, do not record which key versions they
 // need (their holds). The cluster knows such builds only from Policy.Uses, which lists the builds that got keys and the
 // counter (version number) of those keys. To distinguish them from the other builds, the cluster marks each build that
-// does record holds. An unmarked build counts as a holder: it blocks the retirement of the keys that it got.
+// does record holds. An unmarked build counts as a holder: it may need the keys that it got.
 //
 // Three holder names stand for workloads that the cluster cannot list:
 //
@@ -62,7 +62,7 @@ func (s *holds) marksOf(p *Policy) (marks buildMarks, stored bool) {
 }
 
 // setMarks replaces the marks of a policy. It returns false if they do not fit. Omitting a build from Recording is safe,
-// because that can only block a retirement. A higher Earlier is lost only if the policy has no stored marks yet.
+// because that can only add a holder. A higher Earlier is lost only if the policy has no stored marks yet.
 func (s *holds) setMarks(next buildMarks) bool {
 	total := s.policyBytes + next.size()
 	if old, ok := s.buildMarks.get(next.Policy[:]); ok {
@@ -98,7 +98,7 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 }
 
 // markUse updates the marks after a use that is new to policy p. newUses is the list that replaces p.Uses. A use that did
-// not fit into that list must still block a retirement, so markUse records its counter in Earlier.
+// not fit into that list must still count as a holder, so markUse records its counter in Earlier.
 func (s *holds) markUse(p *Policy, u Use, newUses []Use) {
 	marks, stored := s.marksOf(p)
 	earlierBefore := marks.Earlier

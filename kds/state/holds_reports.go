@@ -37,8 +37,8 @@ func (r *holdRow) settlesConflict(w *Wanted) bool {
 }
 
 // NoteRefusal reports that a workload cannot get the key that its data is encrypted with. The state lists the report among
-// the holders (the stores, disks and programs that need a key version), with the kind api.HolderAsked. So approvers see it,
-// and it prevents the retirement of that version. The result is Noted.
+// the holders (the stores, disks and programs that need a key version), with the kind api.HolderAsked. So approvers see it.
+// The result is Noted.
 type NoteRefusal struct {
 	_       struct{} `cbor:",toarray"`
 	Basis   Basis

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A hold records which version (counter) of a key a holder needs, so that approvers do not retire that version. A holder
+// A hold records which version (counter) of a key a holder needs, so that approvers know what they can disable. A holder
 // is a store, disk or program. This file adds holders for clients that only request keys, and record no holds themselves.
 
 // Limits of the holders that key requests create. Further holders are not listed by name: the policy only keeps their

@@ -63,7 +63,7 @@ func (p *Policy) NameTaken() bool { return p.nameTaken }
 type Use struct {
 	_           struct{} `cbor:",toarray"`
 	Day         uint64   // days since 1970, in UTC
-	Counter     uint64   // from LevelSecrets on, 0 means secrets or certificates, which do not block a retirement
+	Counter     uint64   // from LevelSecrets on, 0 means secrets or certificates, which need no key version
 	TEE         string
 	Measurement []byte // as in Admit
 }
