@@ -16,7 +16,7 @@ import (
 )
 
 // letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this
-// key, so its versions need no protection from retirement.
+// key, so its versions need no hold.
 type letterKey struct {
 	identity    *mail.Identity
 	attestation http.Handler // serves the attestation of this version's public key

@@ -45,7 +45,7 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 }
 
 // holderName returns the name of the app's hold. A hold is the cluster's record of the key version that the app's stores need, and
-// protects that version from retirement.
+// lists that version in the inventory.
 func (a *App) holderName() string { return "app/" + a.cfg.Name }
 
 // awaitFirstMap waits until this instance sees a map. It returns false if ctx ends first. The wait is needed because all instances of an

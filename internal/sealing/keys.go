@@ -185,7 +185,7 @@ func (k *Keys) numberedKey(ctx context.Context, name, purpose string, version ui
 	return key, nil
 }
 
-// recordHold protects the key versions of the program's blobs from retirement.
+// recordHold lists the key versions of the program's blobs in the inventory.
 func recordHold(ctx context.Context, keyState *workloadkeys.Name) error {
 	const clusterChoosesFirstVersion = 0
 	_, err := workloadkeys.SelectForWriting(ctx, keyState, clusterChoosesFirstVersion)

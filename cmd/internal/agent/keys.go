@@ -110,7 +110,7 @@ func (a *Agent) RefreshTime() time.Time {
 	return now
 }
 
-// Keep records that a key's data no longer uses any version below the given one. The approvers can then retire those versions.
+// Keep records that a key's data no longer uses any version below the given one. The approvers can then disable those versions.
 func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 	c, err := a.currentCache()
 	if err != nil {

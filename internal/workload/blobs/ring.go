@@ -48,7 +48,7 @@ type Config struct {
 	// Offline replaces OfflineLimit, unless it is zero.
 	Offline time.Duration
 
-	// RecordHold protects the blobs' versions from retirement. It runs before the first key request, and again after the versions
+	// RecordHold lists the blobs' versions in the inventory. It runs before the first key request, and again after the versions
 	// have changed. Calls do not overlap.
 	RecordHold func(context.Context, *workloadkeys.Name) error
 	// SealsUnconfirmed leaves it to RecordHold to refuse while the policy awaits its repair. Otherwise the Ring seals nothing then,

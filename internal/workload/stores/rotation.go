@@ -14,7 +14,7 @@ import (
 )
 
 // Rotation re-encrypts all stores of one owner with the newest version of their keys, while the owner keeps serving. It records in
-// the cluster which version the stores still need, so that approvers cannot retire that version. That record is called a hold.
+// the cluster which version the stores still need, so that approvers know what they can disable. That record is called a hold.
 //
 // A hold on the newest version does not prove that the rotation is still finished, because older copies of the stores may have been
 // restored since. So each start checks all stores, until the old versions are retired. It does so with UpToDate if it can, and

@@ -10,7 +10,7 @@ import (
 )
 
 // These errors are refusals by a cluster that records holds. A hold is the cluster's record that a holder, such as a store or a
-// program, still needs a key version. It protects that version from retirement.
+// program, still needs a key version. Approvers see it in the inventory.
 var (
 	ErrRetired     = errors.New("the approvers of the policy have retired this key version")
 	ErrNoVersion   = errors.New("the cluster has no such key version")

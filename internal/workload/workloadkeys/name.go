@@ -13,7 +13,7 @@ import (
 // an app, a function, a program in a guest, or the transit service. A Name is not safe for concurrent use.
 //
 // A key version consists of a generation, which selects one of the cluster's root secrets, and a counter, which grows with each
-// rotation. A hold is an entry in the cluster that protects a version from retirement. A name has up to two holds:
+// rotation. A hold is an entry in the cluster that lists a version as needed. A name has up to two holds:
 //
 //   - The hold of kind Program pins the name to one version, which stays until the data is re-encrypted with another one. "The
 //     name's hold" and "the name's version" refer to this hold.
@@ -238,7 +238,7 @@ func (n *Name) MovedPast(v api.Version) bool {
 	return n.lastReply.Hold.Kept && order > 0
 }
 
-// Need protects a version that a program requests by its number from retirement. The hold of kind Named keeps the oldest such
+// Need lists a version that a program requests by its number in the inventory. The hold of kind Named keeps the oldest such
 // version, until Moved removes it.
 func (n *Name) Need(ctx context.Context, v api.Version) error {
 	if !n.keys.Governed() {

@@ -36,7 +36,7 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
 
 	// 1. If there is a record, it must describe the requested key. If it describes another one, protect that version, so that
-	// it is not retired before people have seen the refusal.
+	// people see the refusal before they give it up.
 	recorded, unique := w.Record.dataVersion()
 	if !unique {
 		return api.Version{}, &OtherVersionError{}

@@ -36,7 +36,7 @@ const (
 	Disk    Kind = "disk"    // an encrypted disk
 	Program Kind = "program" // a key that application code has received; the holder's name is the key's name
 	Named   Kind = "named"   // the oldest version of such a key that the code has asked for by its number
-	Backup  Kind = "backup"  // a backup; it does not block a retirement, but approvers are warned that it becomes unreadable
+	Backup  Kind = "backup"  // a backup; approvers are warned that a retirement makes it unreadable
 )
 
 // Holder is something that needs a version of a key. Approvers see its name, which has 1 to 256 visible ASCII characters.

@@ -78,7 +78,7 @@ const (
 )
 
 // versionForWriting returns the key version for a new ciphertext or signature: the requested one, or the newest if the request
-// names none (0). It makes sure that the cluster has recorded a hold on that version, which protects it from being retired.
+// names none (0). It makes sure that the cluster has recorded a hold on that version, which the approvers see in the inventory.
 func (k *transitKey) versionForWriting(ctx context.Context, requested uint64) (uint64, error) {
 	span, err := k.agent.Versions(ctx, k.clusterName(), placeHold)
 	if err != nil || requested == 0 {
