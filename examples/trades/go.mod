@@ -3,7 +3,7 @@ module github.com/claviger/claviger/examples/trades
 go 1.26.0
 
 require (
-	github.com/claviger/claviger v0.0.0-20261224131511-8c14c19e3c0b
+	github.com/claviger/claviger v0.0.0-20270108172702-501e1183da27
 	github.com/claviger/claviger/enclave/files/sqlite v0.0.0
 )
 

@@ -28,7 +28,7 @@ var ground = []string{
 	"internal/await", "internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
-	"internal/keyedlock", "internal/keyupdate", "internal/padded", "internal/period",
+	"internal/keyedlock", "internal/keyupdate", "internal/lazyregexp", "internal/padded", "internal/period",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -92,6 +92,7 @@ var importTable = map[string]rule{
 	"internal/remedy":                {pure: true},
 	"internal/textfile":              {pure: true},
 	"internal/period":                {pure: true},
+	"internal/lazyregexp":            {pure: true},
 	"cmd/claviger/internal/dotenv":   {may: []string{"internal/textfile"}},
 	"internal/statefile":             {pure: true},
 	"kds/api/releasedtest":           {},
@@ -136,6 +137,7 @@ var importTable = map[string]rule{
 	"internal/testing/imagetest":        {may: []string{"internal/testing/firmwaretest", "internal/testing/harness"}},
 	"internal/testing/markdowntest":     {},
 	"internal/testing/harness":          {may: []string{"internal/testing/processtest", "kds/node/nodetest"}},
+	"internal/testing/clonetest":        {may: []string{"enclave/persist", "enclave/persist/persisttest", "enclave/secret"}},
 	"internal/testing/swtpmtest":        {},
 	"internal/testing/ratiotest":        {},
 	"internal/testing/commandtest":      {},
@@ -154,10 +156,11 @@ var importTable = map[string]rule{
 	"cmd/internal/guest/gramine":    {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
 	"internal/platform/addressbook": {may: []string{"kds/api"}},
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api", "policy"}},
-	"internal/workload/outage":      {may: []string{"kds/api", "kds/client", "internal/readiness", "internal/refusal"}},
+	"internal/workload":             {may: []string{"internal/refusal", "internal/workload/workloadkeys", "kds/api", "kds/client"}},
+	"internal/workload/outage":      {may: []string{"kds/api", "internal/readiness", "internal/refusal", "internal/workload"}},
 	"internal/workload/holder": {may: []string{
 		"attest/ratls", "enclave", "enclave/seal", "internal/platform", "internal/platform/addressbook", "internal/refusal",
-		"kds/api", "kds/client", "policy",
+		"internal/workload/workloadkeys", "kds/api", "kds/client", "policy",
 	}},
 	"internal/workload/stores": {may: []string{
 		"enclave/persist", "enclave/secret", "internal/backup", "internal/workload/admission",
@@ -168,13 +171,14 @@ var importTable = map[string]rule{
 	}},
 	"internal/workload/blobkey": {may: []string{"enclave/secret", "kds/api"}},
 	"internal/workload/blobs": {may: []string{
-		"enclave/seal", "enclave/secret", "internal/workload/blobkey", "internal/workload/keyroot",
+		"enclave/seal", "enclave/secret", "internal/workload", "internal/workload/blobkey", "internal/workload/keyroot",
 		"internal/workload/workloadkeys", "internal/refusal", "kds/api", "kds/client",
 	}},
 
 	".": {may: []string{"enclave/seal", "internal/sealing", "internal/sealing/pinned"}},
 	"internal/sealing": {may: []string{
-		"attest/ratls", "enclave/seal", "enclave/secret", "internal/workload/blobs", "internal/workload/holder",
+		"attest/ratls", "enclave/seal", "enclave/secret",
+		"internal/workload", "internal/workload/blobkey", "internal/workload/blobs", "internal/workload/holder",
 		"internal/workload/workloadkeys", "internal/platform", "internal/refusal", "kds/api", "kds/client", "kds/derive",
 	}},
 	"internal/sealing/pinned": {may: []string{
@@ -317,11 +321,11 @@ var importTable = map[string]rule{
 	"enclave/persist/internal/tree":      {pure: true},
 	"enclave/seal": {may: []string{
 		"attest", "enclave", "enclave/internal/stream", "enclave/secret", "internal/workload/blobkey",
-		"internal/workload/keyroot", "kds/api", "policy",
+		"internal/workload/keyroot", "internal/refusal", "kds/api", "policy",
 	}},
 	"enclave/persist/persisttest": {may: []string{"enclave/persist"}},
 	"enclave/functions": {may: []string{
-		"enclave/functions/client", "enclave/functions/egress", "enclave/functions/engine",
+		"enclave/functions/client", "enclave/functions/egress", "enclave/functions/engine", "internal/workload",
 		"enclave/functions/internal/catalog", "enclave/functions/internal/engineapi",
 		"enclave/functions/internal/frames", "enclave/functions/internal/keyring",
 		"enclave/functions/internal/lastdeploy", "enclave/functions/internal/project",
@@ -434,12 +438,12 @@ var importTable = map[string]rule{
 	"cmd/internal/clearshare": {may: []string{"cmd/internal/kdsd", "kds"}},
 	"cmd/internal/luks":       {may: []string{"enclave/secret", "kds/api"}},
 	"cmd/internal/agent": {may: []string{
-		"enclave/secret", "internal/workload/workloadkeys", "internal/refusal", "internal/sealing", "kds/api", "kds/client",
+		"enclave/secret", "internal/workload", "internal/workload/workloadkeys", "internal/refusal", "internal/sealing", "kds/api", "kds/client",
 	}},
 	"cmd/internal/agent/agentenv": {},
 	"cmd/internal/agent/sealapi":  {may: []string{"cmd/internal/agent", "enclave/seal", "internal/sealing"}},
 	"cmd/internal/agent/vault": {may: []string{
-		"cmd/internal/agent", "cmd/internal/agent/sealapi", "enclave/secret", "kds/api", "kds/govern",
+		"cmd/internal/agent", "cmd/internal/agent/sealapi", "enclave/secret", "internal/workload", "kds/api", "kds/govern",
 	}},
 	"cmd/internal/guest": {may: []string{
 		"*", "cmd/internal/agent", "cmd/internal/agent/agentenv", "cmd/internal/agent/files", "cmd/internal/agent/renewal",
@@ -601,6 +605,7 @@ var importTable = map[string]rule{
 	"cmd/internal/manage/managetest": {may: []string{"cmd/internal/manageapi"}},
 	"cmd/claviger-init":              {may: []string{"cmd/internal/timeservers"}},
 	"cmd/claviger-guest":             {may: append([]string{"*", "cmd/internal/guest"}, shared...)},
+	"cmd/claviger-guest/inprocess":   {may: []string{"cmd/internal/cli", "cmd/internal/guest", "internal/platform"}},
 	"cmd/clavigerd-sim": {may: []string{
 		"cmd/internal/cli", "cmd/internal/kdsd", "cmd/internal/simnode",
 	}},

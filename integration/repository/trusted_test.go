@@ -29,7 +29,7 @@ var (
 	trustedByHolders = []string{
 		"enclave/internal/stream", "enclave/seal", "internal/workload/blobkey", "internal/workload/holder",
 		"internal/workload/workloadkeys", "internal/workload/keyroot", "kds/client",
-		"internal/buildmatch", "internal/workload/admission",
+		"internal/buildmatch", "internal/workload", "internal/workload/admission",
 	}
 	trustedBy = map[string][]string{
 		"cmd/clavigerd": {

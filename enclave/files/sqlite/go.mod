@@ -3,7 +3,7 @@ module github.com/claviger/claviger/enclave/files/sqlite
 go 1.26.0
 
 require (
-	github.com/claviger/claviger v0.0.0-20261224131511-8c14c19e3c0b
+	github.com/claviger/claviger v0.0.0-20270108172702-501e1183da27
 	github.com/ncruces/go-sqlite3 v0.39.1
 )
 
