@@ -163,6 +163,24 @@ func TestReadersShareRegisterReads(t *testing.T) {
 	})
 }
 
+// An Update without changes must not keep the write lock while it waits for the cluster.
+func TestUpdatesWithoutChangesShareRegisterReads(t *testing.T) {
+	withSlowReads(t, func(t *testing.T, m *persist.Map, r *slowReadRegister) {
+		var wg sync.WaitGroup
+		for range 16 {
+			wg.Go(func() {
+				if err := m.Update(t.Context(), lookAtNothing); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		if n := r.reads.Load(); n > 2 {
+			t.Errorf("%d register reads, want at most 2", n)
+		}
+	})
+}
+
 // The Map commits before the register is read, and twice more before the answer arrives.
 func TestOwnCommitsDuringARegisterRead(t *testing.T) {
 	withSlowReads(t, func(t *testing.T, m *persist.Map, _ *slowReadRegister) {

@@ -154,6 +154,7 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	}
 
 	if len(tx.changes) == 0 {
+		tx.Yield() // other writers need not wait for the register read, and can share it
 		err := tx.Confirm(ctx)
 		tx.notifyPartners(err)
 		return err
