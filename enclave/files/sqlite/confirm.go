@@ -4,6 +4,7 @@ import (
 	"context"
 	driverapi "database/sql/driver"
 
+	"github.com/ncruces/go-sqlite3"
 	"github.com/ncruces/go-sqlite3/driver"
 
 	"github.com/claviger/claviger/enclave/files"
@@ -41,10 +42,16 @@ type confirmingConn struct {
 }
 
 func (c *confirmingConn) confirm() error {
-	if c.inUpdate || !c.IsValid() || !c.Raw().GetAutocommit() { // the driver reports a connection that is not valid
+	if c.inUpdate || !c.IsValid() || !c.driverConn.Raw().GetAutocommit() { // the driver reports a connection that is not valid
 		return nil
 	}
 	return c.adapter.confirm()
+}
+
+// Raw gives the program a connection whose transactions c cannot see. From then on, each lock of the database confirms it too.
+func (c *confirmingConn) Raw() *sqlite3.Conn {
+	c.adapter.confirmsAtLock.Store(true)
+	return c.driverConn.Raw()
 }
 
 func (c *confirmingConn) BeginTx(ctx context.Context, opts driverapi.TxOptions) (driverapi.Tx, error) {

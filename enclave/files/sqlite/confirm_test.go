@@ -1,6 +1,7 @@
 package sqlite_test
 
 import (
+	"context"
 	"database/sql"
 	"fmt"
 	"net/url"
@@ -43,6 +44,26 @@ func queryInTransaction(db *sql.DB) (value string, err error) {
 	return value, err
 }
 
+func queryRaw(db *sql.DB) (value string, err error) {
+	conn, err := db.Conn(context.Background())
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	err = conn.Raw(func(c any) error {
+		stmt, _, err := c.(driver.Conn).Raw().Prepare("SELECT v FROM t")
+		if err != nil {
+			return err
+		}
+		defer stmt.Close()
+		if stmt.Step() {
+			value = stmt.ColumnText(0)
+		}
+		return stmt.Err()
+	})
+	return value, err
+}
+
 func TestNoAnswerFromAnOutdatedCopy(t *testing.T) {
 	t.Parallel()
 	for name, way := range map[string]struct {
@@ -52,6 +73,7 @@ func TestNoAnswerFromAnOutdatedCopy(t *testing.T) {
 		"statement":       {openWith(), queryAlone},
 		"transaction":     {openWith(), queryInTransaction},
 		"write-ahead log": {openWith("locking_mode=exclusive", "journal_mode=wal"), queryAlone},
+		"raw connection":  {openWith(), queryRaw},
 		"VFS":             {openThroughVFS, queryAlone},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -99,7 +99,7 @@ func (f *file) Lock(level vfs.LockLevel) error {
 	if level >= vfs.LOCK_RESERVED && f.flags&vfs.OPEN_READONLY != 0 {
 		return sqlite3.IOERR_LOCK
 	}
-	if level == vfs.LOCK_SHARED && f.adapter.confirmsAtLock && f.joint == nil {
+	if level == vfs.LOCK_SHARED && f.adapter.confirmsAtLock.Load() && f.joint == nil {
 		if err := f.adapter.confirm(); err != nil {
 			return toSQLiteError(err, sqlite3.IOERR_RDLOCK)
 		}

@@ -68,7 +68,9 @@ func Update(ctx context.Context, tx files.Transaction, db *sql.DB, fn func(q *sq
 		if !ok {
 			return errForeignDB
 		}
-		s.confirming, _ = c.(*confirmingConn)
+		if s.confirming, ok = c.(*confirmingConn); ok {
+			raw = s.confirming.driverConn // see confirmingConn.Raw
+		}
 		s.setInUpdate(true)
 		return s.begin(ctx, tx, raw.Raw())
 	})

@@ -25,15 +25,15 @@ import (
 // keeps its lock, so call [persist.Map.Confirm] before each transaction, or use Open.
 func VFS(fsys *files.FS) vfs.VFS {
 	adapter := newAdapter(fsys)
-	adapter.confirmsAtLock = true
+	adapter.confirmsAtLock.Store(true)
 	return adapter
 }
 
 // vfsAdapter implements SQLite's VFS interface on a files.FS.
 type vfsAdapter struct {
-	fs             *files.FS // reads the rollback register only once
-	confirmed      *files.FS // the same file system, for confirm
-	confirmsAtLock bool      // the connections are not confirmingConns
+	fs             *files.FS   // reads the rollback register only once
+	confirmed      *files.FS   // the same file system, for confirm
+	confirmsAtLock atomic.Bool // the program has a connection that is not a confirmingConn
 
 	syncSeen atomic.Bool // SQLite has synced a database, so it does not run with synchronous=off
 
