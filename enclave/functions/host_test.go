@@ -287,7 +287,7 @@ func TestCallersDemandARegister(t *testing.T) {
 	t.Parallel()
 	o := newProjectOwner(t)
 	o.deployNext("v1", client.Settings{})
-	for _, says := range []string{"", strconv.Itoa(wire.OldestRuntime), strconv.Itoa(wire.Speaks)} {
+	for _, says := range []string{"", strconv.Itoa(wire.OldestRuntime), strconv.Itoa(wire.Speaks + 1)} {
 		c := o.client("p", "v1")
 		c.Target.NoFreshnessUnsafe = false
 		c.HTTP.Transport = revisionOverride{o, says}

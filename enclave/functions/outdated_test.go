@@ -278,6 +278,14 @@ func TestRegisterReadsOfCalls(t *testing.T) {
 		stateless, statelessRegister := watchRegister(t, client.Settings{Data: client.DataNone})
 		mustCall(t, c, "put", "k", "v") // the first call of each project begins its history
 		mustCall(t, stateless, "echo")
+		callStateless := func(promise string, registered bool) func() {
+			return func() {
+				stateless.Target.Promise = promise
+				stateless.Target.Registered = registered
+				stateless.Target.NoFreshnessUnsafe = false
+				mustCall(t, stateless, "key")
+			}
+		}
 		for name, tc := range map[string]struct {
 			call func()
 			want int64
@@ -286,7 +294,10 @@ func TestRegisterReadsOfCalls(t *testing.T) {
 			"asynchronous": {func() { must(c.Start(t.Context(), "add", args("k"))) }, 0},
 			"read":         {func() { mustCall(t, c, "get", "k") }, 1},
 			"no kv":        {func() { mustCall(t, c, "key") }, 1},
-			"data: none":   {func() { mustCall(t, stateless, "key") }, 0},
+
+			"data: none":                          {callStateless("", false), 0},
+			"data: none, required":                {callStateless(client.DataNone, false), 0},
+			"data: none, required and Registered": {callStateless(client.DataNone, true), 1},
 		} {
 			before := register.reads.Load() + statelessRegister.reads.Load()
 			tc.call()

@@ -39,7 +39,7 @@ export interface Options {
 	/** Stores the newest state that was seen, to detect a rollback across page loads. By default, only this Client remembers that state. */
 	memory?: Memory;
 	/**
-	 * Matters only for a project with `data: none`: the runtime then asks the cluster for each call whether its store is the newest copy.
+	 * Matters only if the deployment has `data: none`: the runtime then asks the cluster for each call whether its store is the newest copy.
 	 * For a project with data, it always does, and refuses the call unless the data has a rollback register.
 	 */
 	registered?: boolean;
@@ -68,11 +68,8 @@ const keyMaxAgeMs = 60_000;
 const revisionHeader = 'Claviger-Revision';
 
 /** The protocol revision of this client, and the oldest one of a runtime that it supports. */
-const clientRevision = 12;
+const clientRevision = 11;
 const oldestRuntime = 11;
-
-/** The last revision in which CallField.Registered also makes the runtime read the register; see wire.ConfirmingRevision. */
-const confirmingRevision = 11;
 
 /** The CBOR keys of wire.CallMessage. */
 const enum CallField {
@@ -292,7 +289,7 @@ export class Client {
 			[CallField.Session, session],
 			[CallField.Invocation, call.invocation],
 			[CallField.Args, call.args],
-			[CallField.Reader, registered === true ? confirmingRevision : clientRevision],
+			[CallField.Reader, clientRevision],
 		]);
 		if (data !== undefined && data !== 'project') {
 			message.set(CallField.Promise, data);

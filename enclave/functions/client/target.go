@@ -33,7 +33,7 @@ type Target struct {
 	// TellOwner lets the project's owner read the logs and errors of the calls, if the owner has asked for that with
 	// Settings.Logs.
 	TellOwner bool
-	// Registered matters only for a project with DataNone: the runtime then asks the cluster for each call whether its store is the
+	// Registered matters only with the Promise DataNone: the runtime then asks the cluster for each call whether its store is the
 	// newest copy. For a project with data, it always does, and refuses the call unless the data has a rollback register.
 	Registered bool
 	// NoFreshnessUnsafe accepts a host that keeps the project without a rollback register, and so can roll it back or reset it. It is
@@ -52,9 +52,6 @@ func (t *Target) withRequirements(m wire.CallMessage) wire.CallMessage {
 	needsRegister := t.Promise != DataNone && !t.NoFreshnessUnsafe // the runtime enforces the promise
 	m.Registered = t.Registered || needsRegister
 	m.Reader = wire.Speaks
-	if t.Registered {
-		m.Reader = wire.ConfirmingRevision
-	}
 	return m
 }
 

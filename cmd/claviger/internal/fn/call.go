@@ -99,7 +99,7 @@ back, the call is refused before it runs.`,
 	seen.registerFlag(cmd)
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the arguments as one JSON array from this `file`; - is standard input")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
-	cmd.Flags().BoolVar(&f.registered, "registered", false, "let the cluster confirm for each call that the host has the newest data")
+	cmd.Flags().BoolVar(&f.registered, "registered", false, "read the rollback register for each call, even if deployment.json has data: none")
 	cmd.Flags().BoolVar(&deploy, "deploy", false, "deploy the project first, as 'claviger fn deploy' does")
 	cmd.Flags().BoolVar(&async, "async", false, "do not wait for the result")
 	return cmd

@@ -69,7 +69,7 @@ error. Redirects are not followed.`,
 	flags.BoolVarP(&request.include, "include", "i", false, "print the status and the headers before the body")
 	flags.BoolVarP(&request.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
-	flags.BoolVar(&f.registered, "registered", false, "let the cluster confirm for each call that the host has the newest data")
+	flags.BoolVar(&f.registered, "registered", false, "read the rollback register for each call, even if deployment.json has data: none")
 	return cmd
 }
 

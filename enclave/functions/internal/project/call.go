@@ -223,14 +223,14 @@ func (c *call) admitCaller(d *deployed) (*callers.Use, *wire.CallError) {
 	return caller, caller.Begin()
 }
 
-// checkRegister refuses a store without a rollback register. If the caller wants that, it confirms the store even for a project
-// without data.
+// checkRegister refuses a store without a rollback register. A caller that requires "data: none" demands a register only on purpose,
+// so for that caller it also confirms the store. With data, every call is confirmed anyway.
 func (c *call) checkRegister(ctx context.Context) *wire.CallError {
 	store := c.current.store
 	if !store.hasRegister {
 		return wire.Refuse(wire.CodePromise, "this host keeps the project without a rollback register, so it could roll the data back")
 	}
-	if !c.WantsConfirmation() || c.current.settings.Data != wire.DataNone { // with data, every call is confirmed
+	if c.Promise != wire.DataNone {
 		return nil
 	}
 	switch err := store.Confirm(ctx); {

@@ -46,7 +46,8 @@ type CallMessage struct {
 	Result []byte `cbor:"10,keyasint,omitempty" since:"4"`
 	// Seen holds the state tokens (see State in ReplyMessage) of the newest states that the caller has seen.
 	Seen [][]byte `cbor:"11,keyasint,omitempty" since:"6"`
-	// Registered requires the project's store to have a rollback register. See also WantsConfirmation.
+	// Registered requires the project's store to have a rollback register. With the Promise DataNone, it also makes the
+	// runtime read that register, as it always does for a project with data.
 	Registered bool `cbor:"12,keyasint,omitempty" since:"6"`
 }
 
