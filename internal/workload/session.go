@@ -65,8 +65,9 @@ type Session struct {
 	cfg      Config
 	standing atomic.Pointer[Standing]
 
-	mu        sync.Mutex // serializes changes of the standing, and guards observers
+	mu        sync.Mutex // serializes changes of the standing, and guards the next two fields
 	observers map[*func(*Standing)]bool
+	logged    *Standing // the last one that the log describes
 
 	asking       *Queue
 	startPolling sync.Once
@@ -76,8 +77,8 @@ type Session struct {
 
 // NewSession sends no request. The caller closes the Session.
 func NewSession(cfg Config) *Session {
-	s := &Session{cfg: cfg, observers: map[*func(*Standing)]bool{}}
-	s.standing.Store(&Standing{})
+	s := &Session{cfg: cfg, observers: map[*func(*Standing)]bool{}, logged: &Standing{}}
+	s.standing.Store(s.logged)
 	s.asking = s.NewQueue(client.ErrClosed)
 	return s
 }
@@ -185,6 +186,9 @@ func (s *Session) question(ctx context.Context, ask func(context.Context) (api.H
 		a.err = fmt.Errorf("%w: %w", cause, a.err)
 	}
 	if refusal.KindOf(a.err).IsVerdict() && s.cfg.AddHint != nil {
+		if s.Current().Verdict == nil { // the hint needs another request, which must not delay a revocation
+			s.publish(answer{askedAt: a.askedAt, err: a.err, awaitsHint: true})
+		}
 		a.err = s.cfg.AddHint(ctx, a.err)
 	}
 	return s.publish(a)
@@ -214,8 +218,9 @@ func (s *Session) publish(a answer) *Standing {
 		s.lastFailure.Store(nil)
 	}
 	after := before.with(a)
-	if s.cfg.Log != nil && s.asking.Err() == nil {
-		logChange(s.cfg.Log, before, after)
+	if s.cfg.Log != nil && s.asking.Err() == nil && !a.awaitsHint {
+		logChange(s.cfg.Log, s.logged, after)
+		s.logged = after
 	}
 	for observe := range s.observers {
 		(*observe)(after)

@@ -3,6 +3,9 @@ package workload
 import (
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -152,6 +155,37 @@ func TestHangingRequestDelaysNeitherAnotherNameNorARevocation(t *testing.T) {
 		time.Sleep(PollInterval)
 		if s.Current().Verdict == nil {
 			t.Errorf("no verdict %v after the revocation", PollInterval)
+		}
+	})
+}
+
+func TestVerdictDoesNotWaitForItsHint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const hint = "run another build"
+		lookedUp := make(chan struct{})
+		addHint := func(_ context.Context, err error) error {
+			<-lookedUp
+			return fmt.Errorf("%s: %w", hint, err)
+		}
+		var log strings.Builder
+		cluster := &fakeCluster{err: errRevoked}
+		s := NewSession(Config{Cluster: PollFunc(cluster.ask), AddHint: addHint, Log: slog.New(slog.NewTextHandler(&log, nil))})
+		defer s.Close()
+		var observed error
+		s.Observe(func(now *Standing) { observed = now.Verdict })
+
+		go s.Since(t.Context(), time.Time{})
+		synctest.Wait()
+		if observed == nil || s.Current().Verdict == nil {
+			t.Error("there is no verdict while its hint is being looked up")
+		}
+		close(lookedUp)
+		synctest.Wait()
+		if verdict := fmt.Sprint(s.Current().Verdict); !strings.Contains(verdict, hint) {
+			t.Errorf("the verdict is %q, want it with the hint", verdict)
+		}
+		if strings.Count(log.String(), "\n") != 1 || !strings.Contains(log.String(), hint) {
+			t.Errorf("the log is %q, want one line with the hint", log.String())
 		}
 	})
 }

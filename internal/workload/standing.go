@@ -45,9 +45,10 @@ func (s *Standing) IsClosed() bool { return refusal.RepairOf(s.Err) == refusal.R
 
 // answer is the result of one question.
 type answer struct {
-	askedAt time.Time
-	reply   api.HoldReply
-	err     error
+	askedAt    time.Time
+	reply      api.HoldReply
+	err        error
+	awaitsHint bool // err will be published again with a remedy, and is logged then
 }
 
 // with returns the standing after a question.
