@@ -125,7 +125,7 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session,
 		}
 	}
 
-	key, reply, err := sess.newDiskKey(ctx, keyName)
+	key, reply, err := sess.keyForFormatting(ctx, keyName)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
 	}

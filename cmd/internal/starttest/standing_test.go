@@ -47,7 +47,7 @@ var clusterStates = map[string]struct {
 		cause: func(_ *site, c *agenttest.Cluster) { c.LoseAndClose(func() {}) },
 		want:  [...]string{"awaits its repair", `"unconfirmed"`, "not ready: repair", "not ready: repair", "claviger repair"},
 	},
-	"unconfirmed": { // only sealing and key names wait for the confirmation
+	"unconfirmed": { // only sealing, key names and new disks wait for the confirmation
 		cause: func(s *site, c *agenttest.Cluster) {
 			c.Lose(func() {})
 			const pollingWorkloads = 4
@@ -55,7 +55,7 @@ var clusterStates = map[string]struct {
 				return fmt.Sprint(strings.Count(s.log.String(), "the policy awaits its repair after a restore"))
 			})
 		},
-		want: [...]string{"awaits its repair", `"unconfirmed"`, isReady, isReady, isReady},
+		want: [...]string{"awaits its repair", `"unconfirmed"`, isReady, isReady, "claviger repair"},
 	},
 	"silent": {
 		cause: func(_ *site, c *agenttest.Cluster) { c.Stop() },
