@@ -1,6 +1,8 @@
 package agent_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -14,21 +16,34 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sealing"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/tcp"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/workload"
+	"github.com/claviger/claviger/internal/workload/blobs"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
-// The node is real, and the time is fake. The test replaces the network of the whole process, so it must not be parallel.
+// startInFakeTime starts a real node. It replaces the network of the whole process, so the test must not be parallel.
+func startInFakeTime(t *testing.T) *agenttest.Cluster {
+	t.Cleanup(tcp.Replace(new(faulttest.Network)))
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // goroutines that wait for a timeout end
+	world := sim.NewWorld([32]byte{1}, time.Now)
+	nodes, err := simcluster.Start(t.Context(), world, t.TempDir(), []string{"a"}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return agenttest.Adopt(t, nodes)
+}
+
 func TestIdleAgentAsksOnceForAllNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(tcp.Replace(new(faulttest.Network)))
-		t.Cleanup(func() { time.Sleep(time.Minute) }) // goroutines that wait for a timeout end
-		quiet := slog.New(slog.DiscardHandler)
-		nodes := agenttest.Must(simcluster.Start(t.Context(), sim.NewWorld([32]byte{1}, time.Now), t.TempDir(), []string{"a"}, quiet))(t)
-		cfg := agenttest.Adopt(t, nodes).Guest("shop", "1h")
+		cluster := startInFakeTime(t)
+		nodes := cluster.Nodes()
+		cfg := cluster.Guest("shop", "1h")
 		cfg.Offline = agent.DefaultOffline
-		cfg.Log = quiet
+		cfg.Log = cfg.Sealing.Log
 		a := agenttest.Must(agent.New(t.Context(), cfg))(t)
 		go a.Run(t.Context(), nil, func() error { return nil })
 
@@ -48,6 +63,36 @@ func TestIdleAgentAsksOnceForAllNames(t *testing.T) {
 		t.Logf("requests in %v: %d with one name, %d with 32", idle, one, many)
 		if one == 0 || 10*many > 11*one {
 			t.Errorf("got %d requests with 32 names, want at most 1.1 times the %d with one name", many, one)
+		}
+	})
+}
+
+func TestHangingNameDelaysNeitherAnotherNameNorARevocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startInFakeTime(t)
+		conn := cluster.Guest("shop", "1h").Sealing
+		hanging := agenttest.Must(blobs.New(blobs.Config{
+			Cluster: conn.Cluster, Keys: conn.PolicyKeys, Session: conn.Session, Name: "hanging/seal", Log: conn.Log,
+			RecordHold: func(ctx context.Context, _ *workloadkeys.Name) error {
+				<-ctx.Done()
+				return context.Cause(ctx)
+			},
+		}))(t)
+		defer hanging.Close()
+		go hanging.ForSealing(t.Context())
+		time.Sleep(2 * workload.Lease)
+
+		other := agenttest.Must(conn.Keys("other"))(t)
+		defer other.Close()
+		began := time.Now()
+		blob := agenttest.Must(other.Seal(t.Context(), nil, nil))(t)
+		if took := time.Since(began); took >= workload.Lease {
+			t.Errorf("another name has waited for %v", took)
+		}
+		cluster.Revoke("shop")
+		time.Sleep(5 * time.Second)
+		if _, err := other.Unseal(t.Context(), blob, nil); !errors.Is(err, sealing.ErrDenied) {
+			t.Errorf("five seconds after the revocation: got %v, want ErrDenied", err)
 		}
 	})
 }
