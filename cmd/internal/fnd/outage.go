@@ -20,10 +20,10 @@ func (f *frontend) checkCluster(s *Service) error {
 	if failure == nil {
 		return nil
 	}
-	format := "the cluster does not answer at %s; calls that write data are refused: %w"
+	format := "the cluster does not answer at %s; calls of projects with data are refused: %w"
 	switch failure.Part {
 	case readiness.PartQuorum:
-		format = "too few nodes of the cluster at %s answer; calls that write data are refused: %w"
+		format = "too few nodes of the cluster at %s answer; calls of projects with data are refused: %w"
 	case readiness.PartRepair:
 		format = "the cluster at %s waits for its repair; calls are refused: %w"
 	case readiness.PartAdmission:

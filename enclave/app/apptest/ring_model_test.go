@@ -142,11 +142,10 @@ func (m *ringModel) judgeSeal(called time.Time, version uint64) {
 func (m *ringModel) judgeCiphertext(maker string, called time.Time, version uint64) {
 	m.t.Helper()
 	for what, condition := range map[string]func(facts) bool{
-		"an outage":    func(f facts) bool { return f.outage != noOutage },
-		"a revocation": func(f facts) bool { return !f.allowed },
-		"a rotation":   func(f facts) bool { return f.newest != version },
-		// An app's stores would notice a lost rotation.
-		"a restore with a loss": func(f facts) bool { return f.unconfirmed && (!m.isApp || f.newest > 1) },
+		"an outage":             func(f facts) bool { return f.outage != noOutage },
+		"a revocation":          func(f facts) bool { return !f.allowed },
+		"a rotation":            func(f facts) bool { return f.newest != version },
+		"a restore with a loss": func(f facts) bool { return f.unconfirmed },
 	} {
 		if m.heldFor(leaseTime, called, condition) {
 			m.fail("%s encrypts with version %d more than a second after %s", maker, version, what)

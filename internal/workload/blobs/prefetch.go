@@ -59,7 +59,7 @@ func (f *fetcher) fetchCounter(ctx context.Context, counter uint64) (*entry, err
 // prefetchNewVersion fetches the key of new blobs after a rotation, once for each version.
 func (r *Ring) prefetchNewVersion(s *state) {
 	isDue := r.prefetches.Load() && len(s.keys) > 0 && s.sealing == nil && s.Live.Counter != r.prefetched
-	if isDue && !r.mustAwaitRepair(s) {
+	if isDue && !s.awaitsRepair() {
 		r.prefetched = s.Live.Counter
 		r.fetching.Go(func(ctx context.Context) { _, _ = r.awaitKeyForSealing(ctx, time.Time{}) }) // a call would report the error
 	}

@@ -51,9 +51,6 @@ type Config struct {
 	// RecordHold lists the blobs' versions in the inventory. It runs before the first key request, and again after the versions
 	// have changed. Calls do not overlap.
 	RecordHold func(context.Context, *workloadkeys.Name) error
-	// SealsUnconfirmed leaves it to RecordHold to refuse while the policy awaits its repair. Otherwise the Ring seals nothing then,
-	// because the restore may have lost a rotation.
-	SealsUnconfirmed bool
 	// Inheritance is nil unless blobs of another constraint can be the program's own.
 	Inheritance Inheritance
 }
@@ -149,7 +146,7 @@ func (r *Ring) AwaitFirstAnswer(ctx context.Context) error {
 // ForSealing implements blobkey.Cache, by the rule of workload.Session.ForWriting.
 func (r *Ring) ForSealing(ctx context.Context) (*blobkey.Key, error) {
 	t := time.Now().Add(-VersionLease)
-	if s := r.state.Load(); s.sealing != nil && !r.mustAwaitRepair(s) && r.cfg.Session.MayWrite(s.Standing, t) {
+	if s := r.state.Load(); s.sealing != nil && !s.awaitsRepair() && r.cfg.Session.MayWrite(s.Standing, t) {
 		return s.sealing.use(), nil
 	}
 	e, err := r.awaitKeyForSealing(ctx, t)
@@ -177,8 +174,6 @@ func (r *Ring) awaitKeyForSealing(ctx context.Context, t time.Time) (*entry, err
 	}
 }
 
-func (r *Ring) mustAwaitRepair(s *state) bool { return s.awaitsRepair() && !r.cfg.SealsUnconfirmed }
-
 // stateBy returns a state from which the key of a new blob may be chosen. A method of the Session decides what is recent enough.
 func (r *Ring) stateBy(ctx context.Context, t time.Time, rule func(context.Context, time.Time) (*workload.Standing, error)) (*state, error) {
 	if err := r.fetching.Err(); err != nil {
@@ -188,13 +183,13 @@ func (r *Ring) stateBy(ctx context.Context, t time.Time, rule func(context.Conte
 	if _, err := rule(ctx, t); err != nil {
 		return nil, cmp.Or(r.fetching.Err(), err)
 	}
-	if r.mustAwaitRepair(r.state.Load()) {
+	if r.state.Load().awaitsRepair() {
 		if err := r.checkHold(ctx); err != nil {
 			return nil, err
 		}
 	}
 	s := r.state.Load()
-	if r.mustAwaitRepair(s) {
+	if s.awaitsRepair() {
 		return nil, workloadkeys.ErrUnconfirmed
 	}
 	return s, nil
