@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/attest"
@@ -120,6 +121,9 @@ func TestRefusedClientsRequestHasNotHappened(t *testing.T) {
 			_, _, err := c.sendRequest(s.Context(), "a:1", http.MethodPost, pathRegisters, encodedRequest{body: make([]byte, size)})
 			if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || mayHaveExecuted(err) {
 				s.Errorf("%d bytes: got %v, want no_quorum for a request that has had no effect", size, err)
+			}
+			if err != nil && strings.Contains(err.Error(), "connection") {
+				s.Errorf("%d bytes: the refusal blames the network: %v", size, err)
 			}
 		}
 		if got, dialed := seen.takeRecorded(), s.net.dialledAddresses(); got != "" || len(dialed) != 2 {
