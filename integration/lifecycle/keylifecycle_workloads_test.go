@@ -91,6 +91,7 @@ var withoutColumn = map[string]string{
 	"internal/workload/stores":                        "it is the stores of apps and function hosts",
 	".":                                               "internal/sealing implements it",
 	"internal/workload/blobs":                         "it is a part of internal/sealing and enclave/app",
+	"internal/workload":                               "it only asks whether a build is still allowed",
 	"internal/workload/admission":                     "it only explains refusals",
 	"kds/client":                                      "the workloads get their keys through it",
 }

@@ -34,7 +34,7 @@ import (
 //	18 SecretInfo.Index and Usage.Forgotten
 //	19 Cluster.LeaveOnStop
 //	20 closed policies, CodeClosed, the statement "reopen", Cluster.Losses, and SecretInfo.Epoch
-//	21 the lists of repairs, excused keys, the report of exceptions, and AuditRequest.Since
+//	21 the lists of repairs, excused keys, the report of exceptions, AuditRequest.Since, and HoldRequest.Key
 func KnownRevision() uint64 { return 21 }
 
 // The two sides name their revisions in these headers, in decimal digits. A missing header means 1.
