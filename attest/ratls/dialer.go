@@ -43,7 +43,7 @@ func (d *Dialer) dialChannel(ctx context.Context, network, addr string) (*Conn, 
 	if err != nil {
 		return nil, err
 	}
-	return runHandshake(ctx, conn, d.Config, RoleClient, d.leaf, nil)
+	return runHandshake(ctx, conn, d.Config, clientSide, d.leaf, nil)
 }
 
 func dialNet(ctx context.Context, dial func(ctx context.Context, network, addr string) (net.Conn, error), network, addr string) (net.Conn, error) {

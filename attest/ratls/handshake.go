@@ -28,28 +28,39 @@ var aLongTimeAgo = time.Unix(1, 0)
 // Client opens an attested channel over conn as the client. On error it closes conn. A refusal by the server is a
 // *RefusedError. A failed local check wraps one of this package's sentinel errors.
 func Client(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
-	return runWithNewLeaf(ctx, conn, cfg, RoleClient)
+	return runWithNewLeaf(ctx, conn, cfg, clientSide)
 }
 
 // Server accepts an attested channel over conn. On error it closes conn. If the TLS handshake had completed, it first tries
 // to send the reason to the peer.
 func Server(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
-	return runWithNewLeaf(ctx, conn, cfg, RoleServer)
+	return runWithNewLeaf(ctx, conn, cfg, serverSide)
 }
 
-func runWithNewLeaf(ctx context.Context, conn net.Conn, cfg *Config, role Role) (*Conn, error) {
-	if err := cfg.checkForRole(role); err != nil {
+// side is one role of a handshake with its steps. A program that names only one side does not link the other.
+type side struct {
+	role Role
+	run  func(*handshake, context.Context, *leaf) (Peer, error)
+}
+
+var (
+	clientSide = side{RoleClient, (*handshake).connect}
+	serverSide = side{RoleServer, (*handshake).accept}
+)
+
+func runWithNewLeaf(ctx context.Context, conn net.Conn, cfg *Config, own side) (*Conn, error) {
+	if err := cfg.checkForRole(own.role); err != nil {
 		conn.Close()
 		return nil, err
 	}
 	threads.GrowStack[handshakeStack]()
-	signed := role == RoleServer // see newClientLeaf
+	signed := own.role == RoleServer // see newClientLeaf
 	l, err := makeLeaf(cfg.Key, nil, signed)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
-	return runHandshake(ctx, conn, cfg, role, l, nil)
+	return runHandshake(ctx, conn, cfg, own, l, nil)
 }
 
 // handshake is one side's state during a handshake.
@@ -71,18 +82,18 @@ type handshake struct {
 
 // runHandshake runs a handshake within the configured timeout. On success conn has no deadline. Only a listener passes large,
 // which waits for the slot of a large handshake.
-func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l *leaf, large acquireFunc) (*Conn, error) {
+func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, own side, l *leaf, large acquireFunc) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, cfg.handshakeTimeout())
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(aLongTimeAgo) })
 
-	h := &handshake{cfg: cfg, role: role, raw: &coalescingConn{Conn: conn}, ownKey: l.hash}
+	h := &handshake{cfg: cfg, role: own.role, raw: &coalescingConn{Conn: conn}, ownKey: l.hash}
 	if large != nil {
 		metered := &meteredReader{conn: conn, ctx: ctx, acquire: large}
 		defer metered.releaseSlot()
 		h.raw.metered = metered
 	}
-	peer, err := h.runRole(ctx, l)
+	peer, err := own.run(h, ctx, l)
 	h.raw.metered = nil
 	interrupted := !stop()
 	if interrupted && err == nil {
@@ -146,13 +157,14 @@ func (h *handshake) refuseAndClose(ctx context.Context, conn net.Conn, err error
 	}
 }
 
-func (h *handshake) runRole(ctx context.Context, l *leaf) (Peer, error) {
-	if h.role == RoleClient {
-		if err := h.raw.coalesceWrites(func() error { return h.greetServer(ctx, l) }); err != nil {
-			return Peer{}, err
-		}
-		return h.runClient(ctx)
+func (h *handshake) connect(ctx context.Context, l *leaf) (Peer, error) {
+	if err := h.raw.coalesceWrites(func() error { return h.greetServer(ctx, l) }); err != nil {
+		return Peer{}, err
 	}
+	return h.runClient(ctx)
+}
+
+func (h *handshake) accept(ctx context.Context, l *leaf) (Peer, error) {
 	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
 		return Peer{}, err
 	}

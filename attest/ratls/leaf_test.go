@@ -77,7 +77,7 @@ func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 		server := serverConfig(b, "node")
 		server.PeerKey = &shown.hash
 		addr, served := serveHandshake(t, server)
-		conn, err := runHandshake(t.Context(), dialTCP(t, addr), clientConfig(b, "app"), RoleClient, shown, nil)
+		conn, err := runHandshake(t.Context(), dialTCP(t, addr), clientConfig(b, "app"), clientSide, shown, nil)
 		s := <-served
 		if holder == victim && (err != nil || s.err != nil) {
 			t.Errorf("%s: client %v, server %v; want success", name, err, s.err)

@@ -35,7 +35,7 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 	large := limits.newLargeSlots()
 	l.startAccepting(limits, cfg.OnRefused, func(ctx context.Context, conn net.Conn, a *applicant) (net.Conn, error) {
 		acquireLarge := func(ctx context.Context) (func(), error) { return large.acquire(ctx, a) }
-		c, err := runHandshake(ctx, conn, cfg, RoleServer, own, acquireLarge)
+		c, err := runHandshake(ctx, conn, cfg, serverSide, own, acquireLarge)
 		if err != nil {
 			return nil, err // not c: a nil *Conn in the interface would look like a connection
 		}

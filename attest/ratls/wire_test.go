@@ -293,7 +293,7 @@ func TestReportDataKnownAnswer(t *testing.T) {
 func TestSilentPeer(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	for _, role := range []Role{RoleClient, RoleServer} {
+	for role, open := range map[Role]func(context.Context, net.Conn, *Config) (*Conn, error){RoleClient: Client, RoleServer: Server} {
 		synctest.Test(t, func(t *testing.T) {
 			near, far := net.Pipe()
 			go io.Copy(io.Discard, far) // reads, never answers
@@ -304,7 +304,7 @@ func TestSilentPeer(t *testing.T) {
 				want = DefaultTLSTimeout
 			}
 			start := time.Now()
-			_, err := runWithNewLeaf(context.Background(), near, cfg, role)
+			_, err := open(context.Background(), near, cfg)
 			if !errors.Is(err, ErrTimeout) {
 				t.Errorf("%s: got %v, want ErrTimeout", role, err)
 			}
