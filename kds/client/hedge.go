@@ -34,6 +34,8 @@ type hedging struct {
 	raisedAt   time.Time
 
 	lastConnect connectTiming
+	acceptedBy  string // the endpoint of the last handshake that has succeeded
+	acceptedAt  time.Time
 
 	isSlow       bool      // the last answer took connectDelay or longer
 	slowAt       time.Time // of the last slow answer
@@ -60,6 +62,13 @@ func (c *Client) connect(ctx context.Context, network, endpoint string) (net.Con
 	defer c.hedging.mu.Unlock()
 	c.hedging.lastConnect = connectTiming{endpoint: endpoint, began: began, roundTrip: min(time.Since(began), connectDelay)}
 	return conn, nil
+}
+
+func (h *hedging) noteAccepted(endpoint string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.acceptedBy = endpoint
+	h.acceptedAt = time.Now()
 }
 
 func (h *hedging) countConnecting(endpoint string, change int) {
@@ -176,7 +185,7 @@ func (t *hedgeTimer) check() time.Duration {
 // was asked earlier had not answered yet.
 func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
 	took := time.Since(t.began)
-	if t.hasHedged && !overtook && endpoint != t.endpoint {
+	if t.hasHedged && !overtook && endpoint != t.endpoint && !t.onlyHandshakeWasSlow(endpoint) {
 		t.noteUselessHedge(min(2*t.first, t.limit/2))
 		return true
 	}
@@ -184,4 +193,12 @@ func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
 		t.noteQuickAnswer()
 	}
 	return false
+}
+
+// onlyHandshakeWasSlow reports whether an endpoint has answered in time, counted from the end of its handshake. The client then stays
+// with it, because a move would cost a busy cluster a second handshake. The delay is not raised, so its host gains nothing.
+func (t *hedgeTimer) onlyHandshakeWasSlow(endpoint string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.acceptedBy == endpoint && time.Since(t.acceptedAt) < t.first
 }

@@ -172,6 +172,7 @@ func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol, addr 
 func (c *Client) noteVerdict(err error, server api.ID, addr string, own ratls.Evidence) error {
 	if err == nil {
 		c.backoff.reset()
+		c.hedging.noteAccepted(addr)
 		return nil
 	}
 	r, ok := errors.AsType[*ratls.RefusedError](err)
