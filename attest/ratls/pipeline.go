@@ -67,10 +67,24 @@ func (p *pipeline) Write(b []byte) (int, error) {
 		return p.Conn.Write(b)
 	}
 	n, err := p.Conn.Write(b)
-	if err != nil && p.awaitVerdict() != nil { // a refusal explains why the connection is closed
-		return n, p.err
+	return n, p.explain(err)
+}
+
+// SetDeadline implements net.Conn.
+func (p *pipeline) SetDeadline(t time.Time) error { return p.explain(p.Conn.SetDeadline(t)) }
+
+// SetReadDeadline implements net.Conn.
+func (p *pipeline) SetReadDeadline(t time.Time) error { return p.explain(p.Conn.SetReadDeadline(t)) }
+
+// SetWriteDeadline implements net.Conn.
+func (p *pipeline) SetWriteDeadline(t time.Time) error { return p.explain(p.Conn.SetWriteDeadline(t)) }
+
+// explain replaces an error of the connection by the refusal that has closed it, if there is one.
+func (p *pipeline) explain(err error) error {
+	if err != nil && p.awaitVerdict() != nil {
+		return p.err
 	}
-	return n, err
+	return err
 }
 
 // mayWriteEarly reports whether the verdict is pending, and n more bytes are within maxEarlyData. It then counts them.

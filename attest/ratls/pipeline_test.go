@@ -64,6 +64,9 @@ func TestRefusalReachesAClientWithARequestInFlight(t *testing.T) {
 	wantRefusal(t, s, outcome{err: err}, ErrEvidence, "policy_denied")
 	_, err = conn.Read(make([]byte, 1))
 	wantRefusal(t, s, outcome{err: err}, ErrEvidence, "policy_denied")
+	for _, setDeadline := range []func(time.Time) error{conn.SetDeadline, conn.SetReadDeadline, conn.SetWriteDeadline} {
+		wantRefusal(t, s, outcome{err: setDeadline(time.Time{})}, ErrEvidence, "policy_denied")
+	}
 	if s.conn != nil || written > maxEarlyData {
 		t.Errorf("the server has the channel %v, and the client wrote %d bytes; want no channel, and at most %d", s.conn, written, maxEarlyData)
 	}
