@@ -10,12 +10,12 @@ import (
 func TestBatchRunsEightPoliciesAtATime(t *testing.T) {
 	for name, tc := range map[string]struct {
 		timesOut    int // the first step that does
-		wantSeconds time.Duration
+		wantTime    time.Duration
 		wantSkipped int
 	}{
-		"healthy":               {timesOut: 25, wantSeconds: 4},
-		"silent from the start": {timesOut: 0, wantSeconds: 1, wantSkipped: 24},
-		"falls silent":          {timesOut: 1, wantSeconds: 2, wantSkipped: 16},
+		"healthy":               {timesOut: 25, wantTime: 4 * time.Second},
+		"silent from the start": {timesOut: 0, wantTime: time.Second, wantSkipped: 24},
+		"falls silent":          {timesOut: 1, wantTime: 2 * time.Second, wantSkipped: 16},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			batch := &policyBatch{outcomes: make([]Outcome, 25)}
@@ -37,8 +37,8 @@ func TestBatchRunsEightPoliciesAtATime(t *testing.T) {
 					skipped++
 				}
 			}
-			if took := time.Since(begun); took != tc.wantSeconds*time.Second || skipped != tc.wantSkipped {
-				t.Errorf("%s: took %v and skipped %d, want %ds and %d", name, took, skipped, tc.wantSeconds, tc.wantSkipped)
+			if took := time.Since(begun); took != tc.wantTime || skipped != tc.wantSkipped {
+				t.Errorf("%s: took %v and skipped %d, want %v and %d", name, took, skipped, tc.wantTime, tc.wantSkipped)
 			}
 		})
 	}
