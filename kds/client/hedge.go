@@ -36,6 +36,7 @@ type hedging struct {
 	lastConnect connectTiming
 	acceptedBy  string // the endpoint of the last handshake that has succeeded
 	acceptedAt  time.Time
+	excused     string // see onlyHandshakeWasSlow
 
 	isSlow       bool      // the last answer took connectDelay or longer
 	slowAt       time.Time // of the last slow answer
@@ -111,6 +112,7 @@ func (h *hedging) noteLatency(took time.Duration, hasHedged bool) {
 	defer h.mu.Unlock()
 	h.isSlow = took >= connectDelay
 	if !h.isSlow {
+		h.excused = ""
 		return
 	}
 	if hasHedged || time.Since(h.slowAt) > hedgeHalfLife {
@@ -196,9 +198,14 @@ func (t *hedgeTimer) noteSuccess(endpoint string, overtook bool) (raised bool) {
 }
 
 // onlyHandshakeWasSlow reports whether an endpoint has answered in time, counted from the end of its handshake. The client then stays
-// with it, because a move would cost a busy cluster a second handshake. The delay is not raised, so its host gains nothing.
+// with it, because a move would cost a busy cluster a second handshake. A host can close the channel after each call, so an endpoint is
+// excused only once, until it has answered quickly.
 func (t *hedgeTimer) onlyHandshakeWasSlow(endpoint string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.acceptedBy == endpoint && time.Since(t.acceptedAt) < t.first
+	if t.excused == endpoint || t.acceptedBy != endpoint || time.Since(t.acceptedAt) >= t.first {
+		return false
+	}
+	t.excused = endpoint
+	return true
 }

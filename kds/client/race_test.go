@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
@@ -90,6 +91,33 @@ func TestSlowHostCannotRaiseTheDelayForItself(t *testing.T) {
 			if took := time.Since(began); err != nil || took != want {
 				s.Errorf("got %v after %v, want a key after %v", err, took, want)
 			}
+		}
+	})
+}
+
+// The host closes the channel after each call, and ends each handshake just before the next node can answer.
+func TestSlowHandshakeIsExcusedOnce(t *testing.T) {
+	inSite(t, func(s *site) {
+		const usual = 20 * time.Millisecond
+		const late = firstHedgeDelay + usual/2
+		s.startNode("a:1", func(n *nodeConfig) {
+			n.channel = func(c *ratls.Config) {
+				verify := c.Verify
+				c.Verify = func(ctx context.Context, hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
+					time.Sleep(late)
+					return verify(ctx, hello, ev)
+				}
+			}
+		})
+		s.startNode("b:1").setRequestHook(delayBy(usual))
+		c := s.newClient([]string{"a:1", "b:1"}, noMembers)
+		c.endpoints.putFirst("a:1")
+		for i, want := range []time.Duration{late, late, usual} {
+			if took, err := s.timeKey(c); err != nil || took != want {
+				s.Errorf("call %d: got %v after %v, want a key after %v", i+1, err, took, want)
+			}
+			time.Sleep(2 * time.Second)
+			c.transport.Renew()
 		}
 	})
 }
