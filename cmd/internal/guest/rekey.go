@@ -74,6 +74,7 @@ type diskRekey struct {
 	device, name string
 	newest       luks.Binding // the binding that a new disk would get
 	newestKey    secret.Key
+	epoch        uint64 // in which that key was released
 }
 
 // rekeyDisk adds a slot for the newest key version unless the disk has one, and then removes the others.
@@ -83,7 +84,7 @@ func (sess *session) rekeyDisk(ctx context.Context, device, name string) error {
 		return fmt.Errorf("%s: no new key for this disk: %w", device, err)
 	}
 	defer key.Destroy()
-	r := &diskRekey{session: sess, device: device, name: name, newest: bindingOf(&reply), newestKey: key}
+	r := &diskRekey{session: sess, device: device, name: name, newest: bindingOf(&reply), newestKey: key, epoch: reply.Epoch}
 
 	// The first round adds the slot if necessary. The second reads the header again, so the other slots are removed only if the
 	// disk has really stored the new one.
@@ -139,6 +140,11 @@ func withRootOf(b luks.Binding, other api.Version) luks.Binding {
 // that root.
 func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 	return r.withSlotKey(ctx, v, r.device, r.name, func(s luks.Slot, oldKey secret.Key) error {
+		if s.Constraint != r.policy { // a revoked build of the new policy does not know the volume key yet
+			if err := r.checkStillNewest(ctx, r.epoch, r.newest.Version); err != nil {
+				return fmt.Errorf("%s: %w", r.device, err)
+			}
+		}
 		if s.Constraint == r.image && r.policy != r.image {
 			r.warn(r.device + " was bound only to this image, so the host may have created it and may know its volume key. " +
 				"All guests of the policy will accept it. docs/how-to/handover.md describes how to replace it with a new disk")

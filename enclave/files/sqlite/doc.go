@@ -24,7 +24,8 @@
 //
 // Each transaction, and each statement outside one, first reads the Map's rollback register. It fails if another copy of the files has
 // committed, or while the cluster is unreachable. Put a request's queries into one transaction, so that they share that read.
-// A connection from [database/sql.Conn.Raw] makes that check as one of [VFS] does.
+// A connection from [database/sql.Conn.Raw] makes that check as one of [VFS] does: with a write-ahead log or an exclusive lock, call
+// the Map's Confirm first.
 //
 // # Connections
 //
