@@ -231,7 +231,7 @@ func TestStaleErrorWarnsOfAForgery(t *testing.T) {
 	})
 }
 
-// The restore has lost two commits, and the host shows the first. Accepting that would shut out the second.
+// The restore has lost two commits, and the host shows the first. Accepting that would lose the second.
 func TestLostCommitWarnsOfANewerBlob(t *testing.T) {
 	withBalance(t, func(b *balance) {
 		mustSucceed(b.t, b.add(b.start("first"), "a"))
