@@ -2,7 +2,8 @@
 //
 // Each renewal generates a new key. All deadlines use the monotonic clock, because the host controls the guest's wall clock.
 // The wall clock is only used to choose between two certificates, or to renew earlier. A certificate is served until it
-// expires, even while the cluster is unavailable. If the cluster refuses the guest, the certificate is withdrawn at once.
+// expires, even while the cluster is unavailable. It is withdrawn at once if the cluster refuses the guest, or if the wall
+// clock is far behind the cluster's.
 package renewal
 
 import (
@@ -27,6 +28,7 @@ const (
 	bundleInterval = 10 * time.Second // between two requests for the CAs, if the agent's poll has no change tag
 	minRetryWait   = 250 * time.Millisecond
 	maxRetryWait   = 30 * time.Second
+	maxClockLag    = time.Hour // how far the guest's wall clock may be behind the cluster's
 )
 
 // ErrNames means that the cluster allows the guest, but refuses the DNS names in its policy.
@@ -61,12 +63,14 @@ type issued struct {
 type Source struct {
 	Authority Authority
 
-	agent *agent.Agent
+	agent     *agent.Agent
+	wallClock func() time.Time // time.Now, except in tests
 	// After Open, only the goroutine of run uses these fields.
 	due        time.Time           // when the next renewal is due
 	retryWait  time.Duration       // the wait after the last failure
 	lifetime   time.Duration       // of the last certificate
 	keepUntil  time.Time           // until this time, a new certificate that is not valid does not replace the current one
+	served     *issued             // the last certificate that was served
 	pending    *issued             // the next certificate, while it is not valid yet
 	lastBundle []*x509.Certificate // the CAs that the cluster last returned
 	bundleTag  string              // the agent's change tag for the CAs when they were read; the cluster changes it whenever they change
@@ -87,6 +91,9 @@ func (s *Source) Open(ctx context.Context, a *agent.Agent) (run func(context.Con
 		return nil, errors.New("certificates belong to a policy, and the agent has none: start it with --policy POLICY:<id>")
 	}
 	s.agent = a
+	if s.wallClock == nil {
+		s.wallClock = time.Now
+	}
 	if s.Authority == nil {
 		s.Authority = a.Client
 	}
@@ -117,6 +124,10 @@ func (s *Source) run(ctx context.Context) {
 			s.recordRefusal(err)
 			s.due = time.Now().Add(statusInterval) // the agent's own polls detect when the guest is allowed again
 			continue
+		}
+		if err := s.checkClock(s.served); err != nil && s.Current().SVID != nil {
+			s.setState(nil, err, time.Time{})
+			s.due = time.Now()
 		}
 		if time.Until(s.due) > 0 && agent.MustRead(s.bundleTag, s.agent.Changes().Bundle, bundleDue) {
 			s.checkBundle(ctx)
@@ -170,6 +181,15 @@ func (s *Source) renew(ctx context.Context) error {
 		return s.keepCurrent(ctx, got)
 	}
 
+	if err := s.checkClock(got); err != nil {
+		s.setState(nil, err, time.Time{})
+		if time.Since(got.asked) < maxClockLag/4 { // try it again for a while, because renewals count against a quota
+			s.pending = got
+		}
+		s.scheduleRetry(ctx, err)
+		return err
+	}
+
 	usableLifetime := got.Lifetime
 	if clockTrusted && validNow(got.SVID) {
 		// A certificate from a node whose clock is behind expires sooner. Count on at least a twentieth of the nominal
@@ -177,6 +197,7 @@ func (s *Source) renew(ctx context.Context) error {
 		untilExpiry := got.Chain[0].NotAfter.Sub(got.asked)
 		usableLifetime = max(min(usableLifetime, untilExpiry), usableLifetime/20)
 	}
+	s.served = got
 	s.retryWait = 0
 	s.lifetime = usableLifetime
 	// Renew after about half of the lifetime. A successor that is not valid may take over only in the last tenth.
@@ -184,6 +205,17 @@ func (s *Source) renew(ctx context.Context) error {
 	s.keepUntil = got.asked.Add(usableLifetime - usableLifetime/10)
 	s.setState(got.SVID, nil, got.asked.Add(got.Lifetime))
 	s.agent.Log.Info("new certificate", "id", got.ID(), "serial", got.Chain[0].SerialNumber.Text(16), "lifetime", got.Lifetime.Round(time.Second))
+	return nil
+}
+
+// checkClock compares the guest's wall clock with the cluster's time, which is a certificate's time of issue plus the time since.
+// Programs check their peers' certificates by the wall clock, so a host that sets it back could revive that of a revoked build.
+func (s *Source) checkClock(c *issued) error {
+	clusterTime := c.Chain[0].NotAfter.Add(time.Since(c.asked) - c.Lifetime)
+	if lag := clusterTime.Sub(s.wallClock()); lag > maxClockLag {
+		return fmt.Errorf("%w: this guest's clock is %s behind the cluster's, so its programs would accept expired certificates; set the clock",
+			agent.ErrAway, lag.Round(time.Minute))
+	}
 	return nil
 }
 

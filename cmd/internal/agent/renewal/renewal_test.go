@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,7 +49,7 @@ func (d *sourceRunner) awaitChange() (State, time.Duration) {
 }
 
 func TestRenewalByElapsedTime(t *testing.T) {
-	for _, clock := range []time.Duration{0, 1000 * time.Hour, -1000 * time.Hour} {
+	for _, clock := range []time.Duration{0, maxClockLag - time.Minute, -1000 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			f := agenttest.NewFake()
 			f.Change(func(s *state) { s.Clock = clock })
@@ -70,6 +71,35 @@ func TestRenewalByElapsedTime(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The host sets the guest's clock back, so that its programs accept the expired certificate of a revoked build.
+func TestClockFarBehindGetsNoCertificate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var behind atomic.Int64 // a time.Duration
+		behind.Store(int64(48 * time.Hour))
+		time.AfterFunc(10*time.Minute, func() { behind.Store(0) })
+		f := agenttest.NewFake()
+		d := &sourceRunner{Source: Source{Authority: f, wallClock: func() time.Time { return time.Now().Add(-time.Duration(behind.Load())) }}}
+		began := time.Now()
+		agenttest.Must(agenttest.Start(t, f.Config(), d))(t)
+		if took := time.Since(began); took < 10*time.Minute {
+			t.Errorf("a certificate after %s, want none before the clock is right", took)
+		}
+		if issued := f.Change(nil).Issued; issued != 1 {
+			t.Errorf("%d certificates were issued during the wait, want 1", issued)
+		}
+
+		behind.Store(int64(maxClockLag + time.Minute))
+		if now, took := d.awaitChange(); now.SVID != nil || took > statusInterval || !strings.Contains(now.Err.Error(), "set the clock") {
+			t.Fatalf("after %s: %v; want the certificate withdrawn within a second", took, now.Err)
+		}
+		behind.Store(0)
+		time.Sleep(maxRetryWait)
+		if err := d.Current().Err; err != nil {
+			t.Errorf("no certificate although the clock is right again: %v", err)
+		}
+	})
 }
 
 // During a cluster outage, the certificate stays in use until it expires. The agent gets a new one soon after the outage.
