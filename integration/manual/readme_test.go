@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-const defaultAdminAPIAddress = "127.0.0.1:7420"
+const defaultAdminAPIAddress = "unix:api.sock"
 
 var (
 	shellPrompt      = regexp.MustCompile(`(?m)^\$ `)
@@ -127,15 +127,13 @@ func readmePythonProgram(t *testing.T, page string) []byte {
 // runOnDevCluster runs a console block in the folder of 'claviger dev'.
 func runOnDevCluster(r *pageReader, block string) {
 	r.t.Helper()
-	apiAddress := harness.Address(r.t)
-	block = strings.ReplaceAll(block, defaultAdminAPIAddress, apiAddress)
 	for _, example := range shellPrompt.Split(block, -1)[1:] {
 		command, shown, _ := strings.Cut(example, "\n")
 		command = shellComment.ReplaceAllString(command, "")
 		switch {
 		case strings.HasPrefix(command, "claviger api "):
 			r.runCommand("claviger api --help", regexp.QuoteMeta(`(default "`+defaultAdminAPIAddress+`")`))
-			r.startServer(command+" --listen "+apiAddress, "Interrupt to stop")
+			r.startServer(command, "Interrupt to stop")
 		case strings.Contains(shown, "access denied"):
 			r.typeCommand(command, allowOtherLines(shown+"exit status 1\n"))
 		default:
