@@ -88,9 +88,10 @@ func TestManagedFunctionHost(t *testing.T) {
 	admin.Want(http.StatusConflict, "another key has claimed", claim, manageapi.Order{Start: manageapi.Waiting})
 	admin.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting, TakeOver: true})
 	admin.Want(http.StatusOK, "claviger_ready 0", "GET /metrics", nil)
-	for _, query := range []string{"passfile=setup.pub", "sslmode=require&%70assfile=setup.pub", "sslrootcert=other.pem"} {
+	for _, query := range []string{"passfile=setup.pub", "sslrootcert=other.pem"} {
 		admin.Stage("names no file", manageapi.ConfigFile, config+"store: postgres://127.0.0.1/db?"+query)
 	}
+	admin.Stage("is not allowed", manageapi.ConfigFile, config+"store: postgres://127.0.0.1/db?sslmode=require&%70assfile=setup.pub")
 	configure()
 	admin.Await("/metrics", "\nclaviger_ready 1\n")
 	other.WantShutOut()

@@ -27,7 +27,7 @@ func (c *Config) checkDatabaseURL() error {
 	case !strings.HasPrefix(url, "postgres://") && !strings.HasPrefix(url, "postgresql://"):
 		return fmt.Errorf("%w: CLAVIGER_STORE: use the form postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
 	}
-	if err := (postgres.Config{URL: url}).Check(); err != nil {
+	if err := (postgres.Config{URL: url, Dir: c.dataDirName()}).Check(); err != nil {
 		return fmt.Errorf("%w: CLAVIGER_STORE: %w", ErrConfig, err)
 	}
 	return nil
@@ -51,7 +51,7 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 	}
 
 	err := a.cfg.program().Await(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
-		table, err := postgres.Open(ctx, postgres.Config{URL: url, Logger: a.Log})
+		table, err := postgres.Open(ctx, postgres.Config{URL: url, Dir: a.dataDir, Logger: a.Log})
 		if err != nil {
 			return err
 		}

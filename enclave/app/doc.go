@@ -57,6 +57,7 @@
 //	CLAVIGER_DATA       directory of the stores; default data
 //	CLAVIGER_STORE      PostgreSQL database to use instead of that directory, so that several instances can run:
 //	                    postgres://role@host:5432/database?sslmode=verify-full
+//	                    Files that the URL names must be in CLAVIGER_DATA
 //	CLAVIGER_LISTEN     address on which the app listens for HTTP; default 127.0.0.1:8080
 //	CLAVIGER_ENDPOINTS  comma-separated addresses of the cluster's nodes, if those in the cluster file have changed
 //	CLAVIGER_VSOCK      in a Nitro Enclave: each node's address, with the vsock port that the parent forwards to it:

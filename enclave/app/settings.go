@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 
@@ -8,11 +9,10 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
+func (c *Config) dataDirName() string { return cmp.Or(c.Getenv("CLAVIGER_DATA"), "data") }
+
 func (c *Config) makeDataDir() (string, error) {
-	name := c.Getenv("CLAVIGER_DATA")
-	if name == "" {
-		name = "data"
-	}
+	name := c.dataDirName()
 	// Refuse an unexpanded ~ or variable. It would create a directory in a place that no backup covers.
 	needsShellExpansion := textfile.ForShell(name)
 	if _, err := os.Lstat(name); err != nil && needsShellExpansion {

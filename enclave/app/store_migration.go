@@ -234,7 +234,7 @@ func (sm *storeMigration) adoptDatabase(ctx context.Context, request *stores.Mov
 
 	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	table, err := postgres.Open(connectCtx, postgres.Config{URL: request.Store, Logger: a.Log})
+	table, err := postgres.Open(connectCtx, postgres.Config{URL: request.Store, Dir: a.dataDir, Logger: a.Log})
 	if err != nil {
 		return fmt.Errorf("the database: %w", err)
 	}

@@ -28,7 +28,8 @@ type Config struct {
 	Data string `yaml:"data"`
 	// Store is the URL of a PostgreSQL database that holds the projects' stores instead of Data, such as
 	// postgres://role@host:5432/database?sslmode=verify-full. All hosts with the same Store and Runtime serve the same projects.
-	// The password is in the URL, in the file that its parameter passfile names, or in PGPASSWORD. Data then holds only this
+	// The password is in the URL, in the file that its parameter passfile names, or in PGPASSWORD. Files that the URL
+	// names must be beside the configuration. Data then holds only this
 	// host's caches. If Store is empty, the host uses the database that 'claviger store move' has recorded in Data, if any.
 	Store string `yaml:"store"`
 	// Address is the URL at which the other hosts of the Store reach listen.api of this host. It must lead to this host only, and
@@ -246,7 +247,6 @@ func (c *Config) Resolve(dir string) error {
 		return daemon.At("data", err)
 	}
 	c.dir = dir
-	c.Store = resolveStore(c.Store, dir)
 	if _, err := c.sharedStore(); err != nil {
 		return err
 	}

@@ -2,6 +2,8 @@ package fnd
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -155,15 +157,20 @@ func TestSharedStore(t *testing.T) {
 
 func TestPathsInStoreFollowTheFile(t *testing.T) {
 	t.Parallel()
-	const db = "postgres://shop@db/shop?sslmode=require&"
-	for query, want := range map[string]string{
-		"sslrootcert=ca.pem&passfile=my%20pass": "sslrootcert=%2Fetc%2Ffn%2Fca.pem&passfile=%2Fetc%2Ffn%2Fmy%20pass",
-		"sslcert=../a.pem&sslkey=/b.key":        "sslcert=%2Fetc%2Fa.pem&sslkey=/b.key",
-		"sslrootcert=system":                    "sslrootcert=system",
-		"passfile=config_test.go":               "passfile=config_test.go", // only in the working directory
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "my pass"), []byte("*:*:*:*:secret\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for query, allowed := range map[string]bool{
+		"passfile=my%20pass":              true,
+		"passfile=" + dir + "/my%20pass":  true,  // as earlier software releases saved it in the data directory
+		"passfile=config_test.go":         false, // only in the working directory
+		"service=a&servicefile=my%20pass": false,
 	} {
-		if got := resolveStore(db+query, "/etc/fn"); got != db+want {
-			t.Errorf("%s became %s; want %s", query, got, db+want)
+		c := validConfig()
+		c.Store = "postgres://shop@db/shop?" + query
+		if err := c.Resolve(dir); (err == nil) != allowed {
+			t.Errorf("%s: %v; want success: %t", query, err, allowed)
 		}
 	}
 	c := validConfig()

@@ -14,7 +14,6 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -141,15 +140,8 @@ func (h *managedHost) checkConfig(raw []byte) (needs manage.Needs, err error) {
 	return needs, errors.Join(logErr, c.Resolve(string(h.folder)))
 }
 
-// mayNameFile reports whether a key=value pair of a database URL could make the driver read a file.
+// mayNameFile reports whether a key=value pair of a database URL names a file. Resolve refuses a key with escapes.
 func mayNameFile(pair string) bool {
 	key, _, _ := strings.Cut(pair, "=")
-	if !plainParameter.MatchString(key) {
-		return true
-	}
-	// fileParameter is made for whole URLs, so the pair needs a separator before it.
-	return fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system"
+	return slices.Contains([]string{"passfile", "sslcert", "sslkey", "sslrootcert"}, key) && pair != "sslrootcert=system"
 }
-
-// plainParameter matches parameter names without escapes. An escape could hide a name from fileParameter.
-var plainParameter = lazyregexp.New(`^[a-z_]*$`)

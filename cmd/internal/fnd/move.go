@@ -44,7 +44,6 @@ func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handl
 func (f *frontend) switchToDatabase(ctx context.Context, order *stores.MoveOrder) (*Service, error) {
 	s := f.service.Load()
 	c := *f.config // a copy, which replaces f.config on success
-	order.Store = resolveStore(order.Store, c.dir)
 	otherStore := order.Store != "" && order.Store != c.Store
 	otherAddress := order.Address != "" && order.Address != c.Address
 	switch {
@@ -95,7 +94,7 @@ func (f *frontend) switchToDatabase(ctx context.Context, order *stores.MoveOrder
 func (s *Service) withDatabase(ctx context.Context, to Shared, recordChoice func() error) (*Service, error) {
 	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	table, err := postgres.Open(connectCtx, postgres.Config{URL: to.Store, Schema: schema, Logger: s.log})
+	table, err := postgres.Open(connectCtx, postgres.Config{URL: to.Store, Dir: to.Dir, Schema: schema, Logger: s.log})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errDatabase, err)
 	}

@@ -8,8 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"net/url"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -17,7 +15,6 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres"
-	"github.com/claviger/claviger/internal/lazyregexp"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/workload/stores"
@@ -30,6 +27,7 @@ const schema = "claviger_functions"
 type Shared struct {
 	Store   string // the URL of the database; empty if the stores are in the data directory
 	Address string // see Config
+	Dir     string // the folder with the files that Store names
 }
 
 // errDatabase marks errors that are caused by the database, and not by the cluster. Its text is used as part of a sentence.
@@ -42,7 +40,7 @@ func (s *Shared) openDatabase(ctx context.Context, p *Params) (*postgres.Table, 
 	}
 	var table *postgres.Table
 	err := waitAtStart(p.Waiting).For(ctx, func(ctx context.Context) (err error) {
-		table, err = postgres.Open(ctx, postgres.Config{URL: s.Store, Schema: schema, Logger: p.Log})
+		table, err = postgres.Open(ctx, postgres.Config{URL: s.Store, Dir: s.Dir, Schema: schema, Logger: p.Log})
 		if err != nil {
 			return fmt.Errorf("%w: %w", errDatabase, err)
 		}
@@ -66,32 +64,6 @@ func (c *Config) loadStoreNote() error {
 	return nil
 }
 
-// fileParameter matches a parameter of a database's URL that names a file.
-var fileParameter = lazyregexp.New(`[?&](sslrootcert|sslcert|sslkey|passfile|servicefile)=[^&]+`)
-
-// resolveStore makes the relative paths in a database URL absolute, by resolving them against dir. Earlier software releases
-// resolved them against the working directory, so a path is left unchanged if the file exists only there.
-func resolveStore(store, dir string) string {
-	exists := func(name string) bool {
-		_, err := os.Stat(name)
-		return err == nil
-	}
-	return fileParameter.ReplaceAllStringFunc(store, func(pair string) string {
-		key, value, _ := strings.Cut(pair, "=")
-		name, err := url.PathUnescape(value)
-		isSystemRoots := pair[1:] == "sslrootcert=system" // pair begins with ? or &
-		if err != nil || filepath.IsAbs(name) || isSystemRoots {
-			return pair
-		}
-		resolved := filepath.Join(dir, name)
-		if exists(name) && !exists(resolved) {
-			return pair
-		}
-		escaped := strings.ReplaceAll(url.QueryEscape(resolved), "+", "%20") // QueryEscape writes a space as "+", which PathUnescape keeps
-		return key + "=" + escaped
-	})
-}
-
 // logStoreLocation logs where the projects are, if that is not what the configuration file suggests.
 func (c *Config) logStoreLocation(log *slog.Logger) {
 	if c.storeFromNote {
@@ -112,7 +84,7 @@ var errNoAddress = errors.New("address is missing")
 
 // sharedStore checks the settings for a shared database, and returns them with the default address filled in.
 func (c *Config) sharedStore() (s Shared, err error) {
-	s = Shared{c.Store, c.Address}
+	s = Shared{Store: c.Store, Address: c.Address, Dir: c.dir}
 	if c.Store == "" {
 		if c.Address != "" {
 			return s, fmt.Errorf("%w: address is for hosts that share a store: write store, too", daemon.ErrConfig)
@@ -126,7 +98,7 @@ func (c *Config) sharedStore() (s Shared, err error) {
 	if !strings.HasPrefix(c.Store, "postgres://") && !strings.HasPrefix(c.Store, "postgresql://") {
 		return s, fmt.Errorf("%w: store: write postgres://role@host:5432/database?sslmode=verify-full", daemon.ErrConfig)
 	}
-	if err := (postgres.Config{URL: c.Store, Schema: schema}).Check(); err != nil {
+	if err := (postgres.Config{URL: c.Store, Dir: c.dir, Schema: schema}).Check(); err != nil {
 		return s, daemon.At("store", fmt.Errorf("%w: store: %w", daemon.ErrConfig, err))
 	}
 

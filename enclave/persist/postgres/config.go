@@ -21,13 +21,21 @@ import (
 
 // Config describes the database that holds the stores. Exactly one of URL and Pool must be set.
 type Config struct {
-	// URL is a connection string in the format of libpq and pgx, for example
+	// URL is a connection URL in the format of libpq and pgx, for example
 	// postgres://role:password@host:5432/database?sslmode=verify-full&sslrootcert=ca.pem. If it lists several hosts,
 	// they are tried in turn.
 	//
 	// The URL can also contain pgx's settings, such as pool_max_conns=8. A PgBouncer that shares connections between
 	// transactions needs default_query_exec_mode=cache_describe.
+	//
+	// The host may choose the URL, so it can have only listed parameters, and name only files in Dir. Default files such as
+	// ~/.pgpass are not read.
 	URL string
+	// Dir is the folder with the files that the URL names. It must contain nothing that the host may not read. If it is
+	// empty, the URL can name no file.
+	Dir string
+	// AnyFileUnsafe reads the URL as psql does, with any parameter and any file. It is for programs outside a TEE.
+	AnyFileUnsafe bool
 	// Pool is an alternative to URL. It must come from pgxpool.ParseConfig.
 	Pool *pgxpool.Config
 	// Schema is the name of the schema that holds the tables. The default is "claviger". Open creates a missing schema
@@ -92,6 +100,7 @@ func (c Config) Check() error {
 // poolConfig returns the configuration of the connection pool.
 func (c Config) poolConfig() (*pgxpool.Config, error) {
 	var p *pgxpool.Config
+	var err error
 	switch {
 	case c.Pool != nil && c.URL != "":
 		return nil, fmt.Errorf("%w: give URL or Pool, not both", ErrConfig)
@@ -99,12 +108,13 @@ func (c Config) poolConfig() (*pgxpool.Config, error) {
 		p = c.Pool.Copy()
 	case c.URL == "":
 		return nil, fmt.Errorf("%w: URL is missing: postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
-	default:
-		var err error
+	case c.AnyFileUnsafe:
 		p, err = parseURL(c.URL)
-		if err != nil {
-			return nil, err
-		}
+	default:
+		p, err = parseUntrustedURL(c.URL, c.Dir)
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	if p.ConnConfig.RuntimeParams["application_name"] == "" {

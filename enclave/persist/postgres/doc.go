@@ -2,6 +2,7 @@
 //
 //	table, err := postgres.Open(ctx, postgres.Config{
 //		URL: "postgres://claviger@db.example/claviger?sslmode=verify-full&sslrootcert=ca.pem",
+//		Dir: "/data", // has ca.pem
 //	})
 //	defer table.Close()
 //	m, err := persist.Open(ctx, persist.Options{Table: table, Name: "orders", Key: key, Register: register})

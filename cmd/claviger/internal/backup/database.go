@@ -33,7 +33,7 @@ func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file
 	case replace:
 		return cli.Usagef("--replace is for directories: specify a new database, and keep the old one until you have checked the restore")
 	}
-	config := postgres.Config{URL: dbURL, Schema: b.Database.Schema}
+	config := postgres.Config{URL: dbURL, Schema: b.Database.Schema, AnyFileUnsafe: true} // the URL is the user's own
 	if err := config.Check(); err != nil {
 		return &cli.UsageError{Err: err}
 	}

@@ -30,14 +30,15 @@ func moveCommand(s *cli.Streams) *cobra.Command {
 		Use: "move DIR [DATABASE]", Short: "Migrate a running app or function host from files to PostgreSQL",
 		Long: `Migrates all projects of a function host, or all maps of an app, from the data directory DIR to a database while it keeps serving. Run
 the command on the same machine. DATABASE is a URL like the host's store setting; use - to read it from standard input and keep the
-password out of the process list. The host opens the connection, so its own PGPASSWORD and paths apply.
+password out of the process list. The host opens the connection, so its own PGPASSWORD applies.
+Files that the URL names must be beside a function host's configuration, or in an app's data directory.
 
 The host tests the database first, and changes nothing if that fails. It then saves the URL in DIR/store.url.json and migrates one
 project at a time, pausing that project's calls. Apps that use App.Files cannot be migrated. A migration cannot be reversed.
 
 The exit code is 0 when everything is in the database. After an interruption or error, repeat the command; DATABASE is then optional.`,
 		Example: `  claviger store move data - --address http://10.0.0.7:7401 <database.url
-  claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
+  claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=pgpass'`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if url != "" && !isHTTPURL(url) {

@@ -146,7 +146,7 @@ func (f *storeFlags) openStore(ctx context.Context, c *client.Client, path strin
 	}
 	if f.database != "" {
 		// The table is never closed, because its connections end with the process when the command returns.
-		table, err := postgres.Open(ctx, postgres.Config{URL: f.database, Schema: f.schema})
+		table, err := postgres.Open(ctx, postgres.Config{URL: f.database, Schema: f.schema, AnyFileUnsafe: true}) // the URL is the user's own
 		if err != nil {
 			return nil, err
 		}
