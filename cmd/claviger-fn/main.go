@@ -13,9 +13,9 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 )
 
-// clusterID pins the cluster in the measured binary: go build -ldflags "-X main.clusterID=<64 hex digits>". If the untrusted
-// host could choose the cluster, it could choose one whose keys it knows.
-var clusterID string
+// pin is the output of 'claviger cluster status --pin' in Base64, set with go build -ldflags "-X main.pin=…". If the untrusted
+// host could choose the cluster or its minimums, it could choose nodes whose keys it knows, or whose state is outdated.
+var pin string
 
 func main() { cli.Main(run) }
 
@@ -25,20 +25,20 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	cmd := daemon.Command(s, "claviger-fn CONFIG", "Run a function host in an enclave",
 		`Runs functions inside an SGX enclave or a TDX guest, with keys that the cluster releases after attesting this code.
 
-The cluster id must be compiled into the binary. It refuses to start outside an enclave. To try it without TEE
+The cluster's pin must be compiled into the binary. It refuses to start outside an enclave. To try it without TEE
 hardware, use claviger-fn-sim or 'claviger dev'.`,
-		"  go build -ldflags \"-X main.clusterID=$(jq -r .cluster_id cluster.json)\" ./cmd/claviger-fn\n  claviger-fn /etc/claviger/fn.yaml",
+		"  claviger cluster status production --pin >pin.json\n  CLUSTER_PIN=pin.json deploy/release\n  claviger-fn /etc/claviger/fn.yaml",
 		func(ctx context.Context, file string) error {
 			if managed.Setup {
-				return fnd.Setup(ctx, s, file, managed.Management, fnd.Hardware(file, attest.Root{}, clusterID))
+				return fnd.Setup(ctx, s, file, managed.Management, fnd.Hardware(file, attest.Root{}, fnd.BuiltIn(pin)))
 			}
 			return start(ctx, s, file)
 		},
-		func(s *cli.Streams, file string) error { return fnd.Check(s, file, clusterID) })
+		func(s *cli.Streams, file string) error { return fnd.Check(s, file, fnd.BuiltIn(pin)) })
 	managed.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }
 
 func start(ctx context.Context, s *cli.Streams, file string) error {
-	return fnd.Start(ctx, s, file, attest.Root{}, clusterID)
+	return fnd.Start(ctx, s, file, attest.Root{}, fnd.BuiltIn(pin))
 }

@@ -61,11 +61,11 @@ func TestBuildGivesOneMRENCLAVEInEveryFolder(t *testing.T) {
 func TestBuildPinsTheClusterOfAFunctionHost(t *testing.T) {
 	t.Parallel()
 	w := newScriptWorkstation(t)
-	id := strings.Repeat("c1", 32)
+	w.typeCommand(`printf '{"min_node_policy":1}' >pin.json`)
 	w.expectFailure("claviger/deploy/ego/build claviger-fn", "usage")
-	w.expectFailure("claviger/deploy/ego/build claviger-fn null", "64 hex digits")
-	w.typeCommand("claviger/deploy/ego/build claviger-fn " + id)
-	if got := w.readFile("last-build"); !strings.Contains(got, "-tags ego,aot -trimpath -buildvcs=false -ldflags -X main.clusterID="+id) {
+	w.expectFailure("claviger/deploy/ego/build claviger-fn "+strings.Repeat("c1", 32), "cluster status --pin")
+	w.typeCommand("claviger/deploy/ego/build claviger-fn pin.json")
+	if got := w.readFile("last-build"); !strings.Contains(got, "-tags ego,aot -trimpath -buildvcs=false -ldflags -X main.pin=eyJtaW5fbm9kZV9wb2xpY3kiOjF9") {
 		t.Errorf("the function host was compiled with %s", got)
 	}
 	w.typeCommand("claviger/deploy/ego/install claviger-fn app.example")

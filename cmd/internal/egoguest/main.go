@@ -21,6 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,6 +53,13 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	begin.Register(node.Flags())
 
 	cluster := ""
+	pin := func() (*clusterfile.File, error) {
+		id, err := api.ParseID(cluster)
+		if err != nil {
+			return nil, err
+		}
+		return &clusterfile.File{ClusterID: id}, nil
+	}
 	var managed fnd.SetupFlags
 	fn := daemon.Command(s, "fn CONFIG", "claviger-fn", "", "", func(ctx context.Context, file string) error {
 		root, err := readRoot(s, *rootFile)
@@ -59,12 +67,12 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 			return err
 		}
 		if managed.Setup {
-			open := fnd.Hardware(file, root, cluster)
+			open := fnd.Hardware(file, root, pin)
 			return fnd.Setup(ctx, s, file, managed.Management, func(c *platform.Collateral, log *slog.Logger) (fnd.Platform, error) {
 				return open(withoutIntel(c), log)
 			})
 		}
-		return fnd.Start(ctx, s, file, root, cluster)
+		return fnd.Start(ctx, s, file, root, pin)
 	}, noCheck)
 	managed.Register(fn.Flags())
 	fn.Flags().StringVar(&cluster, "cluster-id", "", "the `id` that a released binary has compiled in")

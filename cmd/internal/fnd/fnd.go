@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
@@ -37,7 +36,6 @@ import (
 	"github.com/claviger/claviger/internal/workload/admission"
 	"github.com/claviger/claviger/internal/workload/holder"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
-	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
 )
@@ -45,8 +43,8 @@ import (
 // Platform is the machine that a runtime runs on, together with the settings that depend on the binary.
 type Platform struct {
 	*platform.Place
-	// Pinned is the cluster id in the measured binary. If it is set, the cluster file must agree.
-	Pinned api.ID
+	// Pin is the cluster file in the measured binary. It is nil only on a simulated machine.
+	Pin *clusterfile.File
 	// Code is the directory that caches compiled code; see engine.Config. It is set only on a simulated machine.
 	Code string
 
@@ -336,10 +334,7 @@ const garbageDivisor = 4
 
 // Run opens the service and serves it on the configured addresses until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
-	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
-	if errors.Is(err, fs.ErrNotExist) {
-		return missingClusterFileError(c.Cluster)
-	}
+	file, err := readClusterFile(c.Cluster, p.Pin)
 	if err != nil {
 		return err
 	}

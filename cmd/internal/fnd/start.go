@@ -12,14 +12,13 @@ import (
 )
 
 // Start implements claviger-fn after its flags are parsed. It runs the function host that the configuration file describes,
-// in the TEE of this process, until ctx ends. The clusterID is required, and has 64 hex digits. The zero root means the root
-// of trust of real hardware.
-func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, clusterID string) error {
+// in the TEE of this process, until ctx ends. The zero root means the root of trust of real hardware.
+func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, pin Pin) error {
 	c, log, err := daemon.Load(s, file, func(c *Config) daemon.Log { return c.Log })
 	if err != nil {
 		return err
 	}
-	open := Hardware(file, root, clusterID)
+	open := Hardware(file, root, pin)
 	p, err := open(&c.Collateral, log)
 	if err != nil {
 		return err
@@ -29,13 +28,13 @@ func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, c
 }
 
 // Hardware returns the Opener of claviger-fn. Its errors name the configuration file.
-func Hardware(file string, root attest.Root, clusterID string) Opener {
+func Hardware(file string, root attest.Root, pin Pin) Opener {
 	return func(collateral *platform.Collateral, log *slog.Logger) (Platform, error) {
-		id, err := parsePinnedClusterID(clusterID)
+		pinned, err := pin()
 		if err != nil {
 			return Platform{}, err
 		}
 		place, err := daemon.OpenPlace(file, platform.Options{Root: root, Collateral: collateral, Log: log}, "claviger-fn-sim")
-		return Platform{Place: place, Pinned: id}, err
+		return Platform{Place: place, Pin: pinned}, err
 	}
 }

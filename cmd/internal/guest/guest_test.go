@@ -295,21 +295,6 @@ func TestParseKeySpecs(t *testing.T) {
 	}
 }
 
-// Binary and configuration may both pin the cluster, and then have to agree.
-func TestPinnedClusterIDsMustAgree(t *testing.T) {
-	t.Parallel()
-	one, two := api.ID{1}.String(), api.ID{2}.String()
-	for _, c := range []struct {
-		binary, config string
-		want           api.ID
-		ok             bool
-	}{{"", "", api.ID{}, true}, {one, "", api.ID{1}, true}, {"", two, api.ID{2}, true}, {one, one, api.ID{1}, true}, {one, two, api.ID{}, false}, {"x", "", api.ID{}, false}, {"", "x", api.ID{}, false}} {
-		if got, err := (&Hardware{Pinned: c.binary}).pinnedClusterID(c.config); (err == nil) != c.ok || (c.ok && got != c.want) {
-			t.Errorf("%.4s and %.4s: %v, %v; want %v, success: %t", c.binary, c.config, got, err, c.want, c.ok)
-		}
-	}
-}
-
 // An SEV-SNP guest does not know its own image constraint, so the error must not claim that the disk belongs to another image.
 func TestOtherPolicyErrorWhenTheImageIsUnknown(t *testing.T) {
 	t.Parallel()

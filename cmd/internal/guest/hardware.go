@@ -32,10 +32,8 @@ const configFile = "/etc/claviger/guest.yaml"
 // Config is a guest's configuration. It decides which cluster and policy the guest trusts with its data, so it must be part of the
 // measured image. Paths are relative to its directory.
 type Config struct {
-	// Cluster is the path of the cluster file. The default is cluster.json.
+	// Cluster is the path of the cluster file, which must be in the configuration's directory or below. The default is cluster.json.
 	Cluster string `yaml:"cluster"`
-	// ClusterID pins the cluster. It is needed if the cluster file is outside the measured image, for example on a disk of the host.
-	ClusterID string `yaml:"cluster_id"`
 	// Policy is the constraint that keys are bound to. With POLICY:<id>, every image that the approvers allow gets the keys. If it is
 	// empty, the commands need --policy, or --require-policy=false, which binds keys to this exact image.
 	Policy string `yaml:"policy"`
@@ -47,9 +45,6 @@ type Config struct {
 	// Vsock is for a Nitro Enclave. It maps each node's address to the vsock port that the parent instance forwards to that node.
 	Vsock vsock.Ports `yaml:"vsock"`
 }
-
-// RestrictingKeys implements daemon.Restricting.
-func (*Config) RestrictingKeys() []string { return []string{"cluster_id"} }
 
 // Hardware is the Source for real guests.
 type Hardware struct {
@@ -82,9 +77,6 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	file, err := h.readClusterFile(&c)
 	if err != nil {
 		return nil, "", err
-	}
-	if h.cmd != nil && h.hasEmptyClusterID() {
-		h.cmd.PrintErrf("warning: %s: cluster_id: %v\n", h.config, daemon.ErrEmptyValue)
 	}
 	if c.Collateral != nil {
 		if err := c.Collateral.Resolve(filepath.Dir(h.config)); err != nil {
@@ -130,23 +122,21 @@ func (h *Hardware) loadConfig() (Config, error) {
 	return c, nil
 }
 
-// hasEmptyClusterID reports whether the configuration contains cluster_id without a value.
-func (h *Hardware) hasEmptyClusterID() bool { return len(config.Empty(h.config, "cluster_id")) > 0 }
-
 // readClusterFile reads the cluster file that a configuration names, and checks it against the pinned cluster ID.
 func (h *Hardware) readClusterFile(c *Config) (*clusterfile.File, error) {
-	pinned, err := h.pinnedClusterID(c.ClusterID)
+	pinned, err := h.pinnedClusterID()
 	if err != nil {
 		return nil, err
 	}
 	dir := filepath.Dir(h.config)
 	name := cli.Below(dir, cmp.Or(c.Cluster, "cluster.json"))
-	// A file within the configuration's directory is measured together with it. A file elsewhere may come from the host.
+	// A file within the configuration's directory is measured together with it. A file elsewhere may come from the host, which
+	// could omit its minimums. Standard input comes from the command's caller.
 	rel, err := filepath.Rel(dir, name)
 	isElsewhere := err != nil || !filepath.IsLocal(rel)
-	if pinned.IsZero() && isElsewhere && h.hasEmptyClusterID() {
-		return nil, cli.Usagef("%s: cluster_id is empty, so %s chooses the cluster: write the id, or leave the key out if that file is in the measured image",
-			h.config, name)
+	if isElsewhere && name != "/dev/stdin" {
+		return nil, cli.Usagef("%s: cluster: %s is outside %s, so the host may have written it; put the cluster file there, in the measured image",
+			h.config, name, dir)
 	}
 	file, err := clusterfile.ReadPinned(name, pinned)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -213,31 +203,14 @@ func (c *Config) checkPolicy(file *clusterfile.File) error {
 	return file.CheckPolicy(configured, "'policy'")
 }
 
-// pinnedClusterID returns the cluster ID that the binary or the configuration pins, or zero. If both pin one, they must agree.
-func (h *Hardware) pinnedClusterID(configured string) (api.ID, error) {
-	inBinary, err := parseOptionalID("this binary", h.Pinned)
-	if err != nil {
-		return api.ID{}, err
-	}
-	inConfig, err := parseOptionalID(h.config+": cluster_id", configured)
-	if err != nil {
-		return api.ID{}, err
-	}
-	bothGiven := h.Pinned != "" && configured != ""
-	if bothGiven && inBinary != inConfig {
-		return api.ID{}, cli.Usagef("%s: %w", h.config, clusterfile.ErrPinned)
-	}
-	return cmp.Or(inBinary, inConfig), nil
-}
-
-// parseOptionalID parses a cluster ID, and returns zero for an empty text. Errors begin with the ID's origin.
-func parseOptionalID(origin, text string) (api.ID, error) {
-	if text == "" {
+// pinnedClusterID returns the cluster ID that the binary pins, or zero.
+func (h *Hardware) pinnedClusterID() (api.ID, error) {
+	if h.Pinned == "" {
 		return api.ID{}, nil
 	}
-	id, err := api.ParseID(text)
+	id, err := api.ParseID(h.Pinned)
 	if err != nil {
-		return api.ID{}, cli.Usagef("%s: %w", origin, err)
+		return api.ID{}, cli.Usagef("this binary: %w", err)
 	}
 	return id, nil
 }

@@ -3,7 +3,6 @@
 package guest
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -25,30 +24,28 @@ func TestImageNeedsAPolicy(t *testing.T) {
 	}
 }
 
-// An empty cluster_id is refused only if it would let the host choose the cluster.
-func TestEmptyClusterID(t *testing.T) {
+// A cluster file outside the measured folder would let the host choose the minimums, even if the binary pins the cluster.
+func TestClusterFileMustBeMeasured(t *testing.T) {
 	t.Parallel()
-	name := filepath.Join(t.TempDir(), "guest.yaml")
-	if err := os.WriteFile(name, []byte(`cluster_id: ""`), 0o600); err != nil {
-		t.Fatal(err)
+	dir := t.TempDir()
+	source := Hardware{Pinned: strings.Repeat("ab", 32), config: filepath.Join(dir, "guest.yaml")}
+	for name, refused := range map[string]bool{
+		"": false, "pins/cluster.json": false, filepath.Join(dir, "cluster.json"): false,
+		"../host/cluster.json": true, "/mnt/host/cluster.json": true, dir + "/../cluster.json": true,
+	} {
+		_, err := source.readClusterFile(&Config{Cluster: name}) // fails in any case: there is no such file
+		if strings.Contains(err.Error(), "the host may have written it") != refused {
+			t.Errorf("cluster: %q: %v; want a refusal of its place: %t", name, err, refused)
+		}
 	}
-	for _, c := range []struct {
-		pinned, cluster string
-		refused         bool
-	}{{"", "", false}, {"", "../host/cluster.json", true}, {strings.Repeat("ab", 32), "../host/cluster.json", false}} {
-		if _, _, err := config.Load[Config](name); err != nil {
-			t.Fatal(err)
-		}
-		_, err := (&Hardware{Pinned: c.pinned, config: name}).readClusterFile(&Config{Cluster: c.cluster}) // fails in any case: there is no such file
-		if strings.Contains(err.Error(), "cluster_id is empty") != c.refused {
-			t.Errorf("readClusterFile for %+v: %v; want a refusal of the empty cluster_id: %t", c, err, c.refused)
-		}
+	if _, err := config.Parse[Config]([]byte("cluster_id: " + source.Pinned)); err == nil {
+		t.Error("cluster_id is accepted")
 	}
 }
 
 func TestMissingClusterFileMentionsTheSimulatorOnlyWithoutAConfiguration(t *testing.T) {
 	t.Parallel()
-	missing := &Config{Cluster: filepath.Join(t.TempDir(), "cluster.json")}
+	missing := &Config{Cluster: "missing.json"}
 	for name, want := range map[string]bool{configFile: true, filepath.Join(t.TempDir(), "guest.yaml"): false} {
 		_, err := (&Hardware{config: name}).readClusterFile(missing)
 		if err == nil || strings.Contains(err.Error(), "--machine") != want {
