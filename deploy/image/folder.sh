@@ -55,17 +55,12 @@ check_folder() {
 
 # stage_folder turns the folder into a tree of files and options for mkosi.
 stage_folder() {
-  local tree=$work/deploy/image/folder key shared
+  local tree=$work/deploy/image/folder key
   local ours=$tree/usr/lib/claviger disk=$tree/usr/lib/systemd/system/claviger-disk@data.service.d/image.conf
   mkdir -p "$ours/settings" "${disk%/*}" "$tree/usr/lib/systemd/timesyncd.conf.d"
   for key in persist ephemeral allow keep; do values $key >"$ours/settings/$key"; done
   echo '[Service]' >"$disk"
   [ -z "${settings[disk_options]-}" ] || echo "Environment=\"OPTIONS=$(values disk_options ' ')\"" >>"$disk"
-  # The rotation timer must ask for the same key as the unit that opens the disk.
-  if shared=$(values disk_options ' ' | grep -oE -e '--(key|config|policy)[= ][^ ]+' | paste -sd' '); then
-    mkdir -p "$tree/usr/lib/systemd/system/claviger-disk-rekey@data.service.d"
-    printf '[Service]\nEnvironment="OPTIONS=%s"\n' "$shared" >"${disk/claviger-disk@/claviger-disk-rekey@}"
-  fi
   [ -z "${settings[packages]-}" ] || options+=("--package=$(values packages | paste -sd,)")
   [ -z "${settings[remove]-}" ] || options+=("--remove-files=$(values remove | paste -sd,)")
   if [ -n "$dev" ]; then

@@ -29,7 +29,7 @@ func DiskCommand(s *cli.Streams, source func() Source) *cobra.Command {
 		diskOpenCommand(s, source()),
 		diskFormatCommand(s, source()),
 		diskTestCommand(s, source()),
-		diskRekeyCommand(s, source()),
+		diskRekeyCommand(),
 		diskStatusCommand(s),
 		diskCloseCommand(s),
 	)
@@ -147,9 +147,11 @@ func diskOpenCommand(s *cli.Streams, source Source) *cobra.Command {
 machine, so you can move or restore the disk to another one.
 
 The host could attach a disk whose key it knows. Therefore the command opens only disks of the policy that the configuration or --policy
-names. Without a policy, it opens only disks of exactly this image. With --integrity, it refuses a disk that has no checksums.
+names. Without a policy, it opens only disks of exactly this image. With --integrity, it refuses a disk that has no integrity protection.
 
---format-if-empty formats an empty disk. A disk that contains data is never formatted.
+--format-if-empty formats an empty disk, as 'claviger disk format' does. A disk that contains data is never formatted.
+If the device of --previous exists and has more than 0 bytes, an empty disk gets a copy of it, also without --format-if-empty.
+Any other disk is then refused, unless it is a finished copy of that device.
 
 If the disk's key version is disabled, the command waits until the approvers enable it. With a --timeout below 15m it fails at once.`,
 		Example: "  claviger disk open /dev/vdb data --format-if-empty --mkfs ext4\n  mount /dev/mapper/data /srv",
@@ -165,7 +167,8 @@ If the disk's key version is disabled, the command waits until the approvers ena
 	f.register(s, source, cmd, startTimeout)
 	f.form.register(cmd)
 	cmd.Flags().BoolVar(&f.format, "format-if-empty", false, "format the disk if it contains only zeros")
-	cmd.Flags().BoolVar(&f.discard, "allow-discards", false, "pass discards (TRIM) to the disk; this saves space, but shows the host which blocks are in use")
+	cmd.Flags().BoolVar(&f.discard, "allow-discards", false,
+		"pass discards (TRIM) to a disk without integrity protection; this saves space, but shows the host which blocks are in use")
 	cmd.Flags().BoolVar(&retry, "retry", false, "keep trying while there is no quote, or the cluster is unreachable or refuses the key")
 	return cmd
 }
@@ -208,30 +211,38 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 		if slices.Contains(openAs, mapped) {
 			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(ctx, sess, v, device, keyName) })
 		}
-		formatted := false
-		if f.format {
-			const allowExisting = true
-			formatted, err = f.form.formatIfEmpty(ctx, f.s, sess, device, mapped, keyName, allowExisting)
-			if err != nil {
-				return err
-			}
+		d := &newDisk{session: sess, formatFlags: f.form, device: device, mapped: mapped, keyName: keyName}
+		formatted, err := d.prepareForOpening(ctx, f.format)
+		if err != nil {
+			return err
 		}
 		return withVolume(ctx, device, func(v *luks.Volume) error {
-			if err := requireIntegrity(f.form.integrity, v, device); err != nil {
-				return err
-			}
-			err := sess.withSlotKey(ctx, v, device, keyName, func(s luks.Slot, key secret.Key) error {
-				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
-					return err
-				}
-				sess.warnIfDiskHasNoPolicy(&s.Binding, device, mapped)
-				return nil
-			})
-			if err != nil {
+			if err := f.openVolume(ctx, sess, v, mapped, keyName); err != nil {
 				return err
 			}
 			return sess.reportDisk(ctx, f.s, v, "open", formatted)
 		})
+	})
+}
+
+// openVolume maps a volume that this guest accepts, and prints the warnings about it.
+func (f *openFlags) openVolume(ctx context.Context, sess *session, v *luks.Volume, mapped, keyName string) error {
+	if err := requireIntegrity(f.form.integrity, v, v.Device()); err != nil {
+		return err
+	}
+	var mode luks.Mode
+	if f.discard && v.Integrity() {
+		sess.warn("--allow-discards has no effect, because " + v.Device() + " has integrity protection")
+	} else if f.discard {
+		mode = luks.AllowDiscards
+	}
+	return sess.withSlotKey(ctx, v, keyName, onlyOwnPolicy, func(s luks.Slot, key secret.Key) error {
+		if err := v.Open(ctx, s, key, mapped, mode); err != nil {
+			return err
+		}
+		sess.warnIfDiskHasNoPolicy(&s.Binding, v.Device(), mapped)
+		sess.warnIfDiskNeedsACopy(ctx, v, &s.Binding)
+		return nil
 	})
 }
 
@@ -272,7 +283,7 @@ a disk image file. The cluster records which key version this copy of the disk n
 						return err
 					}
 					testKey := func(slot luks.Slot, key secret.Key) error { return v.Test(ctx, slot, key) }
-					if err := sess.withSlotKey(ctx, v, device, name, testKey); err != nil {
+					if err := sess.withSlotKey(ctx, v, name, onlyOwnPolicy, testKey); err != nil {
 						return err
 					}
 					const notNewlyFormatted = false
@@ -282,8 +293,18 @@ a disk image file. The cluster records which key version this copy of the disk n
 		},
 	}
 	f.register(s, source, cmd, time.Minute)
-	cmd.Flags().BoolVar(&integrity, "integrity", false, "refuse a disk that was formatted without --integrity")
+	cmd.Flags().BoolVar(&integrity, "integrity", false, integrityHelp)
 	return cmd
+}
+
+// diskRekeyCommand tells the units and scripts of earlier releases what has replaced their command.
+func diskRekeyCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "rekey", Short: "Replaced by 'claviger disk format --previous'", Hidden: true, DisableFlagParsing: true,
+		RunE: func(*cobra.Command, []string) error {
+			return cli.Usagef("a disk changes its key only by a copy, which --previous makes: %s", copyAdvice)
+		},
+	}
 }
 
 func diskStatusCommand(s *cli.Streams) *cobra.Command {
@@ -326,11 +347,15 @@ func withVolume(ctx context.Context, device string, use func(*luks.Volume) error
 	return use(v)
 }
 
+// onlyOwnPolicy is the argument from of withSlotKey for any disk but the source of a copy.
+const onlyOwnPolicy = ""
+
 // withSlotKey finds the newest LUKS key slot that this guest accepts, fetches its key, and passes both to the callback.
-func (sess *session) withSlotKey(ctx context.Context, v *luks.Volume, device, name string, use func(luks.Slot, secret.Key) error) error {
+func (sess *session) withSlotKey(ctx context.Context, v *luks.Volume, name, from string, use func(luks.Slot, secret.Key) error) error {
+	device := v.Device()
 	var refused error
 	for _, s := range v.Slots {
-		if err := sess.checkBinding(&s.Binding, device, name); err != nil {
+		if err := sess.checkBinding(&s.Binding, device, name, from); err != nil {
 			refused = errors.Join(refused, err)
 			continue
 		}

@@ -115,7 +115,7 @@ func (s *diskSite) wasOpened() bool {
 func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
-	if code, out := s.runDiskCommand(otherACPI{s.launchGuest("owner")}, "", "format", s.disk, "data"); code != 0 {
+	if code, out := s.runDiskCommand(otherACPI{s.launchGuest("owner")}, "", "format", "--no-integrity-unsafe", s.disk, "data"); code != 0 {
 		t.Fatalf("disk format failed in the owner's TD:\n%s", out)
 	}
 	// The arguments of claviger-disk@.service. The policy is never asked, so it need not even exist.
@@ -131,13 +131,13 @@ func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 	}
 }
 
-// The host can offer a disk that was formatted without --integrity, earlier or by an older image. The guest must refuse it, because
+// The host can offer a disk that was formatted without integrity protection by an older image. The guest must refuse it, because
 // all later writes would lack checksums.
 func TestIntegrityFlagRefusesADiskWithoutChecksums(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
 	guest := s.launchGuest("honest")
-	if code, out := s.runDiskCommand(guest, "", "format", s.disk, "data"); code != 0 {
+	if code, out := s.runDiskCommand(guest, "", "format", "--no-integrity-unsafe", s.disk, "data"); code != 0 {
 		t.Fatalf("disk format failed:\n%s", out)
 	}
 	code, out := s.runDiskCommand(guest, "", "open", "--format-if-empty", "--integrity", s.disk, "data")
@@ -145,27 +145,9 @@ func TestIntegrityFlagRefusesADiskWithoutChecksums(t *testing.T) {
 		t.Errorf("the guest asks for integrity, and has opened a disk without:\n%s", out)
 	}
 	for _, verb := range []string{"open", "test"} {
-		if code, out := s.runDiskCommand(guest, "", verb, "--integrity", s.disk, "data"); code != 1 || !strings.Contains(out, "formatted without --integrity") {
+		if code, out := s.runDiskCommand(guest, "", verb, "--integrity", s.disk, "data"); code != 1 || !strings.Contains(out, "has no integrity protection") {
 			t.Errorf("disk %s: exit code %d:\n%s; want 1, with the missing integrity as the cause", verb, code, out)
 		}
-	}
-}
-
-// The timer's command must not bind a disk of the bare image to the policy, and must not write to a disk that is up to date.
-func TestUnattendedRekey(t *testing.T) {
-	testtier.Long(t)
-	s := newDiskSite(t)
-	guest := s.launchGuest("honest")
-	if code, out := s.runDiskCommand(guest, "", "format", s.disk, "data"); code != 0 {
-		t.Fatalf("disk format failed:\n%s", out)
-	}
-	written := must(os.Stat(s.disk))(t).ModTime()
-	other := shopImage.Recommended()
-	if code, out := s.runDiskCommand(guest, other, "rekey", "--same-policy", s.disk, "data"); code != 1 || !strings.Contains(out, "bound only to this image") {
-		t.Errorf("rekey under another policy: exit code %d, want 1 and a refusal:\n%s", code, out)
-	}
-	if code, out := s.runDiskCommand(guest, "", "rekey", "--same-policy", s.disk, "data"); code != 0 || !must(os.Stat(s.disk))(t).ModTime().Equal(written) {
-		t.Errorf("rekey of a current disk: exit code %d, want 0 and an untouched header:\n%s", code, out)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -83,11 +84,14 @@ var (
 
 // checkBinding refuses a disk whose key the host may also know, and a disk other than the requested one. The binding is the part
 // of the disk's header that identifies its key. The host can write it, so none of its fields is trusted.
-func (sess *session) checkBinding(b *luks.Binding, device, name string) error {
+//
+// The argument from has further constraints to accept. A guest with a policy does not trust the constraint of its own
+// image: that omits RTMR0 (and PCR2 on Azure), so the host may have obtained its keys on a machine that the policy refuses.
+func (sess *session) checkBinding(b *luks.Binding, device, name string, from ...string) error {
 	switch {
 	case b.ClusterID != sess.clusterID:
 		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, sess.clusterID)
-	case !sess.trustsConstraint(b.Constraint):
+	case b.Constraint == "" || (b.Constraint != sess.policy && !slices.Contains(from, b.Constraint)):
 		return &OtherPolicyError{Device: device, Disk: b.Constraint, Guest: sess.policy, Image: sess.image}
 	case b.Name != name:
 		return fmt.Errorf("%s: %w: its key is %s, but %s was expected. The host may have swapped two disks; if not, open it with --key %s",
@@ -106,8 +110,8 @@ func requireIntegrity(wanted bool, v *luks.Volume, device string) error {
 	if !wanted || v.Integrity() {
 		return nil
 	}
-	return fmt.Errorf("%s was formatted without --integrity, so the host could change its data unnoticed. "+
-		"Format a new disk with --integrity and copy the data, or omit --integrity to use this disk", device)
+	return fmt.Errorf("%s has no integrity protection, so the host could have changed its data unnoticed. "+
+		"Omit --integrity to use this disk, or to copy it to a new one", device)
 }
 
 // explainDeviceError adds a remedy to the error for a device that does not exist or has no volume.

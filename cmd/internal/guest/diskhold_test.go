@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -20,12 +21,12 @@ func TestNoDiskIsFormattedBeforeTheRepair(t *testing.T) {
 	rotate := func() { cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2}) }
 
 	cluster.Lose(rotate)
-	if _, reply, err := sess.keyForFormatting(t.Context(), "disk/data"); !errors.Is(err, workloadkeys.ErrUnconfirmed) {
+	if _, reply, err := sess.keyForFormatting(t.Context(), "disk/data", api.Version{}); !errors.Is(err, workloadkeys.ErrUnconfirmed) {
 		t.Errorf("after a lost rotation: got version %d and %v, want ErrUnconfirmed", reply.Version.Counter, err)
 	}
 	cluster.Confirm()
 	rotate()
-	if _, reply, err := sess.keyForFormatting(t.Context(), "disk/data"); err != nil || reply.Version.Counter != 2 {
+	if _, reply, err := sess.keyForFormatting(t.Context(), "disk/data", api.Version{}); err != nil || reply.Version.Counter != 2 {
 		t.Errorf("after the repair: got version %d and %v, want version 2", reply.Version.Counter, err)
 	}
 }

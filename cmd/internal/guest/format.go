@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"os/exec"
 	"slices"
 	"time"
@@ -16,20 +14,37 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/luks"
+	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/lazyregexp"
-	"github.com/claviger/claviger/kds/api"
 )
+
+// sectorSize is the size of a new disk's sectors in bytes. Each has a tag of 32 bytes.
+const sectorSize = 4096
 
 // formatFlags are the options for formatting a new disk.
 type formatFlags struct {
-	integrity bool
-	mkfs      string // the type of file system to create; empty for none
+	integrity    bool // existing disks must have integrity protection
+	noIntegrity  bool
+	mkfs         string // the type of file system to create; empty for none
+	previous     string // the device to copy; empty for none
+	previousFrom string // another constraint that this device may be bound to
 }
 
 var fileSystemType = lazyregexp.New(`^[a-z][a-z0-9]{1,15}$`)
 
-// check validates --mkfs, so that a mistake is found before anything is formatted.
+// check validates the flags, so that a mistake is found before anything is formatted. It makes the constraint of --from canonical.
 func (f *formatFlags) check() error {
+	if f.previousFrom != "" {
+		if f.previous == "" {
+			return cli.Usagef("--from is for the disk that is copied, so it must go with --previous")
+		}
+		c, err := userinput.ParseConstraint("from", f.previousFrom)
+		if err != nil {
+			return err
+		}
+		f.previousFrom = c.String()
+	}
 	if f.mkfs == "" {
 		return nil
 	}
@@ -42,10 +57,16 @@ func (f *formatFlags) check() error {
 	return nil
 }
 
+const integrityHelp = "refuse an existing disk that has no integrity protection"
+
 func (f *formatFlags) register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.integrity, "integrity", false,
-		"require checksums that detect changes by the host; formatting writes the whole disk, and each later write goes to it twice")
-	cmd.Flags().StringVar(&f.mkfs, "mkfs", "", "`type` of the file system to make on a new disk, such as ext4; default none")
+	flags := cmd.Flags()
+	flags.BoolVar(&f.integrity, "integrity", false, integrityHelp)
+	flags.BoolVar(&f.noIntegrity, "no-integrity-unsafe", false, "format without integrity protection, so that the host can change the data undetected")
+	flags.StringVar(&f.mkfs, "mkfs", "", "`type` of the file system to make on a new disk that is not a copy, such as ext4; default none")
+	flags.StringVar(&f.previous, "previous", "", "`device` of the earlier disk, whose data the new disk gets")
+	flags.StringVar(&f.previousFrom, "from", "", "`constraint` that the earlier disk is bound to, such as POLICY:<id>, if it is not this guest's")
+	cmd.MarkFlagsMutuallyExclusive("integrity", "no-integrity-unsafe")
 }
 
 func diskFormatCommand(s *cli.Streams, source Source) *cobra.Command {
@@ -56,9 +77,12 @@ func diskFormatCommand(s *cli.Streams, source Source) *cobra.Command {
 		Long: `Formats a disk with LUKS2 and a key from the cluster. The command refuses a disk that contains data, and no flag overrides this.
 To reuse a disk, erase it first.
 
---integrity stores an authenticated checksum for each sector, so that a change by the host causes a read error. The host can
-still roll back single sectors or the whole disk.`,
-		Example: "  claviger disk format /dev/vdb data", Args: cobra.ExactArgs(2),
+Each sector gets an authentication tag, so that a change by the host causes a read error. The host can still roll back single
+sectors or the whole disk. Formatting writes the whole disk, and needs root and the device mapper.
+
+--previous copies the data of an earlier disk, which must be closed. That is how a disk gets the newest key version, more space,
+integrity protection, or another policy. If the command is interrupted, run it again.`,
+		Example: "  claviger disk format /dev/vdb data --mkfs ext4\n  claviger disk format /dev/vdc data --previous /dev/vdb", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			device, mapped := args[0], args[1]
 			name, err := f.keyName(mapped)
@@ -66,8 +90,8 @@ still roll back single sectors or the whole disk.`,
 				return err
 			}
 			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
-				const refuseExisting = false
-				if _, err := form.formatIfEmpty(ctx, s, sess, device, mapped, name, refuseExisting); err != nil {
+				d := &newDisk{session: sess, formatFlags: form, device: device, mapped: mapped, keyName: name}
+				if err := d.formatOrRefuse(ctx); err != nil {
 					return err
 				}
 				return withVolume(ctx, device, func(v *luks.Volume) error {
@@ -83,54 +107,94 @@ still roll back single sectors or the whole disk.`,
 	return cmd
 }
 
-// formatIfEmpty formats a device that is empty, or whose formatting was interrupted. It never changes an existing volume. Such a
-// volume is an error, unless allowExisting is set.
-func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, sess *session, device, mapped, name string,
-	allowExisting bool) (formatted bool, err error) {
-	h, err := luks.Read(device)
-	if err != nil && !errors.Is(err, luks.ErrNoVolume) {
-		return false, explainDeviceError(device, err)
-	}
-	hasHeader := err == nil
-	if hasHeader {
-		v, checkErr := h.Check(ctx)
-		if err := h.Close(); err != nil {
-			return false, err
-		}
-		unfinished := checkErr == nil && v.Slots[0].Unfinished
-		torn := checkErr != nil && luks.Torn(ctx, device) // a power loss has left an incomplete header, and no data
-		if unfinished || torn {
-			return true, f.format(ctx, s, sess, device, mapped, name)
-		}
-		if allowExisting {
-			return false, nil // opening the volume will report checkErr
-		}
-	}
-
-	if err := luks.Empty(ctx, device); err != nil { // fails unless the device is empty
-		return false, err
-	}
-	return true, f.format(ctx, s, sess, device, mapped, name)
+// newDisk is the device that a command formats if it is empty. No other device is ever formatted.
+type newDisk struct {
+	*session
+	formatFlags
+	device, mapped, keyName string
 }
 
-// format creates a volume on a device with the newest version of a key. It also records the disk's hold, which tells the cluster
-// that the disk needs this version.
-func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session, device, mapped, keyName string) error {
-	// Map the disk under a temporary name until it is finished. Under its real name, systemd would mount the disk at once,
-	// and would give up on the mount when this function closes the mapping again.
-	temporaryName := mapped + ".unfinished"
-	if open, _ := luks.Mapped(device); slices.Contains(open, temporaryName) { // left by a command that was killed
-		if err := luks.Close(ctx, temporaryName); err != nil {
-			return err
-		}
-	}
+// diskState is what a device's header says about its formatting.
+type diskState struct {
+	inUse        bool   // it has a volume that may contain data
+	uuid, origin string // see luks.Volume; empty if unknown
+}
 
-	key, reply, err := sess.keyForFormatting(ctx, keyName)
+// inspectDisk returns the state of a device. It fails for a device that is neither empty nor has a LUKS header.
+func inspectDisk(ctx context.Context, device string) (diskState, error) {
+	h, err := luks.Read(device)
+	if errors.Is(err, luks.ErrNoVolume) {
+		return diskState{}, luks.Empty(ctx, device)
+	}
 	if err != nil {
-		return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
+		return diskState{}, explainDeviceError(device, err)
+	}
+	defer h.Close()
+	v, err := h.Check(ctx)
+	if err != nil { // opening the volume reports this, unless a power loss has left an incomplete header and no data
+		return diskState{inUse: !luks.Torn(ctx, device)}, nil
+	}
+	uuid, _ := v.UUID()
+	return diskState{inUse: !v.Slots[0].Unfinished, uuid: uuid, origin: v.Origin()}, nil
+}
+
+// formatOrRefuse does the work of 'disk format'.
+func (d *newDisk) formatOrRefuse(ctx context.Context) error {
+	state, err := inspectDisk(ctx, d.device)
+	if err != nil {
+		return err
+	}
+	if state.inUse {
+		return luks.Empty(ctx, d.device) // says what the device contains
+	}
+	return d.formatOrCopy(ctx, state)
+}
+
+// prepareForOpening copies the previous disk to an empty one, if it is attached. If not, mayFormat says whether to format an empty disk.
+func (d *newDisk) prepareForOpening(ctx context.Context, mayFormat bool) (formatted bool, err error) {
+	if !isAttached(d.previous) {
+		d.previous = ""
+	}
+	if d.previous == "" && !mayFormat {
+		return false, nil
+	}
+	state, err := inspectDisk(ctx, d.device)
+	switch {
+	case err != nil:
+		return false, err
+	case !state.inUse:
+		return true, d.formatOrCopy(ctx, state)
+	case d.previous != "":
+		return false, d.checkWasCopied(ctx, state)
+	}
+	return false, nil
+}
+
+// formatOrCopy formats a device that is empty, or whose formatting was interrupted.
+func (d *newDisk) formatOrCopy(ctx context.Context, state diskState) error {
+	switch {
+	case d.previous != "":
+		return d.copyPrevious(ctx)
+	case state.origin != "":
+		return fmt.Errorf("the copy to %s was interrupted: attach the previous disk again", d.device)
+	}
+	return d.format(ctx, &diskContent{sectorSize: sectorSize})
+}
+
+// format creates a volume with the newest version of the key, fills it, and records its hold. Until all of that is done, the
+// volume is marked as unfinished.
+func (d *newDisk) format(ctx context.Context, content *diskContent) error {
+	// Under its real name, systemd would mount the disk at once, and would give up on the mount when the mapping is closed again.
+	temporaryName := d.mapped + ".unfinished"
+	if err := closeLeftover(ctx, d.device, temporaryName); err != nil {
+		return err
+	}
+	key, binding, err := d.keyForFormatting(ctx, d.keyName, content.version)
+	if err != nil {
+		return fmt.Errorf("%s: %w: %w", d.device, errNoDiskKey, err)
 	}
 	defer key.Destroy()
-	h, err := luks.Format(ctx, device, bindingOf(&reply), key, f.integrity)
+	h, err := luks.Format(ctx, d.device, binding, key, luks.Layout{Integrity: !d.noIntegrity, SectorSize: content.sectorSize, Origin: content.uuid})
 	if err != nil {
 		return err
 	}
@@ -142,73 +206,52 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session,
 	if err := v.Test(ctx, v.Slots[0], key); err != nil {
 		return err
 	}
-
-	if f.integrity || f.mkfs != "" {
-		const noDiscards = false
-		if err := v.Open(ctx, v.Slots[0], key, temporaryName, noDiscards); err != nil {
-			return err
-		}
-		initErr := f.initializeData(ctx, s, "/dev/mapper/"+temporaryName)
-		closeErr := luks.Close(context.WithoutCancel(ctx), temporaryName)
-		if err := errors.Join(initErr, closeErr); err != nil {
-			return err
-		}
+	if err := d.initialize(ctx, v, key, temporaryName, content); err != nil {
+		return err
 	}
-	if err := sess.holdDisk(ctx, v, &v.Slots[0].Binding, reply.Version); err != nil {
-		return fmt.Errorf("%s: %w", device, err)
+	if err := d.withTimeout(ctx, func(ctx context.Context) error { return d.lowerHold(ctx, v, &binding) }); err != nil {
+		return fmt.Errorf("%s: %w", d.device, err)
 	}
 	return v.Finish(ctx)
 }
 
-// initializeData writes the checksums and the file system of a new volume, which is open at the given path. The disk stays marked
-// as unfinished until that is done.
-func (f *formatFlags) initializeData(ctx context.Context, s *cli.Streams, path string) error {
-	if f.integrity {
-		if err := writeZeros(ctx, s, path); err != nil {
+// initialize writes the tags of a new volume, and its data or file system. Meanwhile the volume is open under the given name.
+func (d *newDisk) initialize(ctx context.Context, v *luks.Volume, key secret.Key, name string, content *diskContent) (err error) {
+	isCopy := content.data != nil
+	if !v.Integrity() && !isCopy && d.mkfs == "" {
+		return nil
+	}
+	var mode luks.Mode
+	if v.Integrity() {
+		mode = luks.NoJournal
+	}
+	if err := v.Open(ctx, v.Slots[0], key, name, mode); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, luks.Close(context.WithoutCancel(ctx), name)) }()
+	if v.Integrity() || isCopy {
+		if err := d.fill(ctx, mappedPath(name), content); err != nil {
 			return err
 		}
 	}
-	if f.mkfs == "" {
+	if isCopy || d.mkfs == "" {
 		return nil
 	}
-	if output, err := exec.CommandContext(ctx, "mkfs."+f.mkfs, "-q", path).CombinedOutput(); err != nil {
-		return fmt.Errorf("mkfs.%s: %w: %.500s", f.mkfs, err, output)
+	if output, err := exec.CommandContext(ctx, "mkfs."+d.mkfs, "-q", mappedPath(name)).CombinedOutput(); err != nil {
+		return fmt.Errorf("mkfs.%s: %w: %.500s", d.mkfs, err, output)
 	}
 	return nil
 }
 
-// bindingOf returns the binding that identifies the key in a reply.
-func bindingOf(r *api.KeyReply) luks.Binding {
-	return luks.Binding{ClusterID: r.ClusterID, Constraint: r.Constraint, Name: r.Name, Purpose: r.Purpose, Version: r.Version}
-}
+// MapperDir is where open disks appear. Tests change it if the kernel has no device mapper.
+var MapperDir = "/dev/mapper"
 
-// writeZeros fills a device with zeros, and prints its progress. With integrity protection, a sector has no checksum until it is
-// written, and so cannot be read.
-func writeZeros(ctx context.Context, s *cli.Streams, device string) error {
-	f, err := os.OpenFile(device, os.O_WRONLY, 0)
-	if err != nil {
-		return err
+func mappedPath(name string) string { return MapperDir + "/" + name }
+
+// closeLeftover removes a device's mapping of the given name, if a command that was killed has left it.
+func closeLeftover(ctx context.Context, device, name string) error {
+	if open, _ := luks.Mapped(device); slices.Contains(open, name) {
+		return luks.Close(ctx, name)
 	}
-	defer f.Close()
-	size, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		return err
-	}
-	buf := make([]byte, 1<<20)
-	var printedTenths int64
-	for at := int64(0); at < size; {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		n, err := f.WriteAt(buf[:min(int64(len(buf)), size-at)], at)
-		if err != nil {
-			return err
-		}
-		at += int64(n)
-		if tenths := at * 10 / size; tenths > printedTenths && !s.JSON {
-			printedTenths = tenths
-			fmt.Fprintf(s.Err, "%s: initializing checksums, %d%% done\n", device, 10*tenths)
-		}
-	}
-	return f.Sync()
+	return nil
 }

@@ -85,8 +85,6 @@ type session struct {
 	image     string // the constraint that exactly this image satisfies
 	policy    string // the constraint that new keys are bound to
 	from      string // the value of --from: another constraint that a disk or a key may be bound to
-
-	rekeying bool // the user has asked to bind a disk to the guest's policy, so the disk may still be bound to this image
 }
 
 // withSession opens the platform, connects to the cluster, and passes the session to the callback.
@@ -247,11 +245,7 @@ func (sess *session) warnOfRefusal(err error) {
 
 // explainWeakConstraint adds the lines for cluster.yaml to the refusal of a constraint that this command uses.
 func (sess *session) explainWeakConstraint(err error) error {
-	constraints := []string{sess.policy, sess.from}
-	if sess.rekeying && sess.from == "" {
-		constraints = append(constraints, sess.image)
-	}
-	return holder.ExplainWeakConstraint(err, policySetting, constraints...)
+	return holder.ExplainWeakConstraint(err, policySetting, sess.policy, sess.from)
 }
 
 // explainRefusal adds the cause and the remedy to the policy's refusal of this guest.
@@ -260,14 +254,4 @@ func (sess *session) explainRefusal(ctx context.Context, err error) error {
 		return err
 	}
 	return sess.explainWeakConstraint(sess.explainer.ExplainDenial(ctx, err))
-}
-
-// trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does
-// not trust the constraint of its own image, except when the user rekeys the disk. An image's constraint omits RTMR0
-// (and PCR2 on Azure), so the host may have obtained the image's keys on a machine that the policy refuses.
-func (sess *session) trustsConstraint(constraint string) bool {
-	if constraint == "" {
-		return false
-	}
-	return constraint == sess.policy || constraint == sess.from || (sess.rekeying && constraint == sess.image)
 }

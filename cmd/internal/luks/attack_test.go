@@ -204,7 +204,7 @@ func TestTornFormat(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	whole := newDiskFile(t)
-	h, err := Format(t.Context(), whole, bindingAt(1), randomKey(t), false)
+	h, err := Format(t.Context(), whole, bindingAt(1), randomKey(t), Layout{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +217,7 @@ func TestTornFormat(t *testing.T) {
 	for _, written := range []int64{0, 512, 4096, 8192, metadataSize, metadataSize + 4096, 2 * metadataSize, 2*metadataSize + 4096} {
 		disk := newDiskFile(t)
 		left := written
-		for _, p := range keysLast {
+		for _, p := range writeOrder {
 			n := min(left, p.to-p.from)
 			patchDisk(t, disk, p.from, raw[p.from:][:n])
 			left -= n

@@ -34,9 +34,9 @@ func (e *Error) Error() string {
 	}
 	switch {
 	case strings.Contains(e.Said, "Cannot initialize device-mapper"):
-		return "this kernel has no device mapper, or access was denied: load the module dm_crypt, and run the command as root"
+		return "this kernel has no device mapper, or access was denied: load the modules dm_crypt and dm_integrity, and run the command as root"
 	case strings.Contains(e.Said, "reload ioctl"):
-		return "the kernel refuses the volume; it may lack the modules dm_crypt and xts, or dm_integrity and authenc with --integrity: 'dmesg' says which: " +
+		return "the kernel refuses the volume; it may lack the modules dm_crypt, dm_integrity, xts or authenc: 'dmesg' says which: " +
 			e.Said
 	}
 	return fmt.Sprintf("cryptsetup %s: exit code %d: %s", e.Action, e.Code, e.Said)

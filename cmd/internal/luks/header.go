@@ -3,7 +3,6 @@
 package luks
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -21,6 +20,9 @@ const HeaderSize = 16 << 20
 
 // metadataSize is the size of one copy of the metadata. A header begins with two copies, and the key slots follow.
 const metadataSize = 16 << 10
+
+// binaryHeaderSize is the size of the part of each copy that precedes the JSON.
+const binaryHeaderSize = 4 << 10
 
 // The magic numbers that begin the first and the second copy of the metadata.
 const (
@@ -112,46 +114,29 @@ func (h *Header) Check(ctx context.Context) (*Volume, error) {
 }
 
 // writeOrder lists the byte ranges of a header in the order in which they are written. Each range is synced to the disk
-// before the next one is written.
-type writeOrder []struct{ from, to int64 }
-
-var (
-	// keysFirst writes the key slots, then the second copy of the metadata, then the first. It is for adding a slot, which
-	// must be on the disk before any metadata refers to it.
-	keysFirst = writeOrder{{2 * metadataSize, HeaderSize}, {metadataSize, 2 * metadataSize}, {0, metadataSize}}
-	// keysLast writes the second copy of the metadata, then the first, then the key slots. It is for removing a slot, to
-	// which no metadata may refer any more when it is wiped.
-	keysLast = writeOrder{{metadataSize, 2 * metadataSize}, {0, metadataSize}, {2 * metadataSize, HeaderSize}}
-)
+// before the next one is written. A magic number and the metadata come first, so that whatever a power loss leaves of a new
+// header is Torn or marked as unfinished.
+var writeOrder = []struct{ from, to int64 }{
+	{metadataSize, metadataSize + binaryHeaderSize},
+	{metadataSize + binaryHeaderSize, 2 * metadataSize},
+	{0, metadataSize},
+	{2 * metadataSize, HeaderSize},
+}
 
 // writeToDisk writes the in-memory header back to the disk. An interruption is safe, because cryptsetup uses the newest
 // intact copy of the metadata.
-func (h *Header) writeToDisk(order writeOrder) error {
+func (h *Header) writeToDisk() error {
 	f, err := os.OpenFile(h.device, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	for _, part := range order {
+	for _, part := range writeOrder {
 		_, err := io.Copy(io.NewOffsetWriter(f, part.from), io.NewSectionReader(h.memory, part.from, part.to-part.from))
 		if err := errors.Join(err, f.Sync()); err != nil {
 			return errors.Join(fmt.Errorf("writing the header of %s: %w", h.device, err), f.Close())
 		}
 	}
 	return f.Close()
-}
-
-// metadataIsStored reports whether the disk durably has both copies of the metadata as they are in memory.
-func (h *Header) metadataIsStored() bool {
-	f, err := os.Open(h.device)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	stored := make([]byte, 2*metadataSize)
-	wanted := make([]byte, 2*metadataSize)
-	_, diskErr := f.ReadAt(stored, 0)
-	_, copyErr := h.memory.ReadAt(wanted, 0)
-	return errors.Join(diskErr, copyErr, f.Sync()) == nil && bytes.Equal(stored, wanted)
 }
 
 // testKey returns nil if key opens a slot of the in-memory header.

@@ -72,7 +72,7 @@ func TestKernelOpens(t *testing.T) {
 	use := func(do func(f *os.File) error) {
 		t.Helper()
 		v := loadVolume(t, at)
-		if err := v.Open(t.Context(), v.Slots[0], k, name, false); err != nil {
+		if err := v.Open(t.Context(), v.Slots[0], k, name, ""); err != nil {
 			t.Fatal(err)
 		}
 		if names, err := Mapped(at); err != nil || !slices.Equal(names, []string{name}) {
@@ -111,7 +111,7 @@ func TestKernelOpens(t *testing.T) {
 func TestKernelNoticesChanges(t *testing.T) {
 	disk := newDiskFile(t)
 	at, k := attachLoopDevice(t, disk), randomKey(t)
-	h, err := Format(t.Context(), at, bindingAt(1), k, true)
+	h, err := Format(t.Context(), at, bindingAt(1), k, Layout{Integrity: true, SectorSize: 4096})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func TestKernelNoticesChanges(t *testing.T) {
 	open := func() *os.File {
 		t.Helper()
 		v := loadVolume(t, at)
-		if err := v.Open(t.Context(), v.Slots[0], k, name, false); err != nil {
+		if err := v.Open(t.Context(), v.Slots[0], k, name, ""); err != nil {
 			t.Fatal(err)
 		}
 		f, err := os.OpenFile("/dev/mapper/"+name, os.O_RDWR, 0)

@@ -62,7 +62,7 @@ func loadVolume(t *testing.T, device string) *Volume {
 
 func formatVolume(t *testing.T, disk string, k secret.Key) *Volume {
 	t.Helper()
-	h, err := Format(t.Context(), disk, bindingAt(1), k, false)
+	h, err := Format(t.Context(), disk, bindingAt(1), k, Layout{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func formatVolume(t *testing.T, disk string, k secret.Key) *Volume {
 	return loadVolume(t, disk)
 }
 
-func TestFormatAndRekey(t *testing.T) {
+func TestFormat(t *testing.T) {
 	t.Parallel()
 	disk, first, second := newDiskFile(t), randomKey(t), randomKey(t)
 	if err := Empty(t.Context(), disk); err != nil {
@@ -96,20 +96,25 @@ func TestFormatAndRekey(t *testing.T) {
 	if err := v.Test(t.Context(), v.Slots[0], second); err == nil {
 		t.Error("another key opens the volume")
 	}
-	if err := v.Add(t.Context(), second, bindingAt(2), second); err == nil {
-		t.Error("somebody without the key has added one")
-	}
-	if err := loadVolume(t, disk).Add(t.Context(), first, bindingAt(2), second); err != nil {
+}
+
+// Releases up to 0.14.0 added a slot after a rotation, and then removed the first one. Both states must open.
+func TestSlotsOfAnEarlierRekey(t *testing.T) {
+	t.Parallel()
+	disk, first, second := newDiskFile(t), randomKey(t), randomKey(t)
+	h := formatVolume(t, disk, first).header
+	header := cryptsetup{}.withFile(h.memory)
+	add := append([]string{"luksAddKey", "--key-slot", "1", "--key-file", inheritedPath(1)}, fastKDFArgs...)
+	err := header.withKey(first).withKey(second).run(t.Context(), append(add, inheritedPath(0), inheritedPath(2))...)
+	if err := errors.Join(err, h.importToken(t.Context(), bindingAt(2), "1", ""), h.writeToDisk()); err != nil {
 		t.Fatal(err)
 	}
-	v = loadVolume(t, disk) // as after an interrupted rekey, both slots exist
-	if len(v.Slots) != 2 || v.Slots[0].Version.Counter != 2 || v.Test(t.Context(), v.Slots[1], first) != nil {
-		t.Fatalf("slots %+v; want version 2 first, and the old key still working", v.Slots)
+	v := loadVolume(t, disk)
+	if len(v.Slots) != 2 || v.Test(t.Context(), v.Slots[0], second) != nil || v.Test(t.Context(), v.Slots[1], first) != nil {
+		t.Fatalf("slots %+v; want version 2 first, and both keys working", v.Slots)
 	}
-	if err := v.Keep(t.Context(), v.Slots[0], first); err == nil {
-		t.Error("Keep removed the old key without proof that the new one opens the volume")
-	}
-	if err := v.Keep(t.Context(), v.Slots[0], second); err != nil {
+	err = header.run(t.Context(), "luksKillSlot", inheritedPath(0), "0")
+	if err := errors.Join(err, header.run(t.Context(), "token", "remove", "--token-id", "0", inheritedPath(0)), h.writeToDisk()); err != nil {
 		t.Fatal(err)
 	}
 	v = loadVolume(t, disk)

@@ -33,7 +33,7 @@ var workloads = map[string]func(context.Context, *site) error{
 		return s.runGuestCommand(ctx, "agent", "--", "true")
 	},
 	"disk": func(ctx context.Context, s *site) error {
-		return s.runGuestCommand(ctx, "disk", "format", "--timeout", "15m", s.newDisk(), "data")
+		return s.runGuestCommand(ctx, "disk", "format", "--no-integrity-unsafe", "--timeout", "15m", s.newDisk(), "data")
 	},
 	"function host": startFunctionHost,
 }

@@ -193,7 +193,7 @@ func describeReply(reply *http.Response) string {
 func runDiskCommands(ctx context.Context, s *site, started func(probe)) error {
 	started(func() string {
 		log := &causeLog{seen: make(chan struct{})}
-		if s.runGuestCommandWithLog(ctx, log, "disk", "format", "--timeout", "3s", s.newDisk(), "data") == nil {
+		if s.runGuestCommandWithLog(ctx, log, "disk", "format", "--no-integrity-unsafe", "--timeout", "3s", s.newDisk(), "data") == nil {
 			return isReady
 		}
 		return log.String()

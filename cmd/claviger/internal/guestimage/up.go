@@ -19,6 +19,7 @@ import (
 
 const (
 	dataDisk     = "data.raw" // in the output directory, as in deploy/image/boot
+	previousDisk = "previous.raw"
 	minMemoryMiB = 512
 )
 
@@ -53,6 +54,7 @@ an update or a revocation, pass another version, and allow it with the command t
 
 The terminal shows the guest's journal, and is also its shell. The line 'all services are up' appears when each container is running
 and healthy, or has completed. Type 'poweroff' to stop. The data stays in FOLDER/out-dev/data.raw.
+A larger --disk-size renames that file to previous.raw, and the guest copies it. To rehearse a key rotation, rename it yourself.
 Arguments after -- are passed to QEMU.` + folderHelp,
 		Example: "  claviger guest up\n  claviger guest up notes --port 8443:443 --memory 4096",
 		Args:    checkOneFolder,
@@ -80,7 +82,7 @@ Arguments after -- are passed to QEMU.` + folderHelp,
 	flags.StringArrayVar(&u.ports, "port", nil, "forward a port of 127.0.0.1 to the guest, as `HOST:GUEST` or HOST:GUEST/udp; may be repeated")
 	flags.Uint32Var(&u.memoryMiB, "memory", 2048, "`MiB` of memory")
 	flags.Uint8Var(&u.cpus, "vcpus", 2, "`number` of virtual processors")
-	flags.Uint16Var(&u.diskGiB, "disk-size", 4, "`GiB` of the data disk; an existing disk grows to this size, and never shrinks")
+	flags.Uint16Var(&u.diskGiB, "disk-size", 1, "`GiB` of the data disk; a smaller one is copied to a new disk of this size, and a larger one stays")
 	return cmd
 }
 
@@ -133,7 +135,7 @@ func (u *upFlags) run(ctx context.Context) error {
 	if err := w.updateDevelopmentImage(ctx, u.rebuild); err != nil {
 		return err
 	}
-	if err := growDisk(filepath.Join(u.out, dataDisk), int64(u.diskGiB)<<30); err != nil {
+	if err := prepareDisk(u.out, int64(u.diskGiB)<<30); err != nil {
 		return err
 	}
 	return u.boot(ctx, w, dir, forwards)
@@ -150,13 +152,25 @@ func nameOfFolder(dir string) string {
 	return name[:min(len(name), api.MaxSlot)]
 }
 
-// growDisk creates a sparse disk, or enlarges it to size bytes.
-func growDisk(name string, size int64) error {
-	info, err := os.Lstat(name)
-	if err == nil && (info.Size() >= size || !info.Mode().IsRegular()) {
-		return nil
+// prepareDisk makes sure that a directory has a data disk of at least size bytes. A disk with integrity protection cannot grow, so
+// a smaller one becomes the previous disk, which the guest copies.
+func prepareDisk(dir string, size int64) error {
+	name, previous := filepath.Join(dir, dataDisk), filepath.Join(dir, previousDisk)
+	if info, err := os.Lstat(name); err == nil {
+		if info.Size() >= size || !info.Mode().IsRegular() {
+			return nil
+		}
+		if exists(previous) {
+			return fmt.Errorf("cannot enlarge the disk while %s exists. If the guest has finished copying it, delete it. If not, delete %s", previous, name)
+		}
+		if err := os.Rename(name, previous); err != nil {
+			return err
+		}
 	}
-	disk, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o600)
+	if info, err := os.Stat(previous); err == nil {
+		size = max(size, info.Size())
+	}
+	disk, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}

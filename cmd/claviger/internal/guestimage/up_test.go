@@ -41,13 +41,17 @@ func TestForwards(t *testing.T) {
 	}
 }
 
-func TestDiskOnlyGrows(t *testing.T) {
-	disk := filepath.Join(t.TempDir(), dataDisk)
+func TestLargerDiskKeepsTheEarlierOne(t *testing.T) {
+	dir := t.TempDir()
+	disk, previous := filepath.Join(dir, dataDisk), filepath.Join(dir, previousDisk)
 	clitest.Write(t, disk, "data")
-	must(t, growDisk(disk, 6))
-	must(t, growDisk(disk, 2))
-	if got := clitest.Read(t, disk); got != "data\x00\x00" {
-		t.Errorf("after growing to 6 bytes and then to 2, the disk contains %q, want its data and two zero bytes", got)
+	must(t, prepareDisk(dir, 6))
+	must(t, prepareDisk(dir, 2))
+	if err := prepareDisk(dir, 8); err == nil {
+		t.Error("the disk was enlarged again, although the previous one may have the only data")
+	}
+	if got, earlier := clitest.Read(t, disk), clitest.Read(t, previous); got != strings.Repeat("\x00", 6) || earlier != "data" {
+		t.Errorf("the disk contains %q and the previous one %q, want six zero bytes and the data", got, earlier)
 	}
 }
 
