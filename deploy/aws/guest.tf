@@ -1,8 +1,6 @@
 locals {
   log_port = 7601 # for 'claviger guest logs' and 'claviger guest ps'
 
-  guest_disk_tags = { GuestOf = aws_vpc.cluster.id }
-
   # The ingress rules of all guests. Grouping by the key merges the rules that are given twice, which AWS would refuse.
   guest_rules = { for rule in flatten([
     for name, guest in var.guests : [
@@ -121,6 +119,9 @@ resource "aws_network_interface" "guest" {
   for_each        = var.guests
   subnet_id       = aws_subnet.node["a"].id
   security_groups = [aws_security_group.guest[each.key].id]
+
+  # A change of this text replaces the instance. replace_triggered_by can name only a resource that has the same key.
+  description = local.data_disk_number[each.key] == 1 ? "" : "data disk ${local.data_disk_number[each.key]}"
 }
 
 resource "aws_eip" "guest" {
@@ -155,73 +156,9 @@ resource "aws_instance" "guest" {
   depends_on = [aws_eip.guest, data.aws_ec2_instance_type_offerings.guest]
 
   # OpenTofu would otherwise terminate the instance before it uploads a new image. The option -replace applies the new settings.
+  # Another data disk needs a boot, and so a new instance, because stopping and starting one changes its measurements.
   lifecycle {
-    ignore_changes = all
-  }
-}
-
-# OpenTofu deletes a disk before it creates the next one, so an unusable snapshot must fail the plan.
-data "aws_ebs_snapshot" "guest_data" {
-  for_each     = { for name, guest in var.guests : name => guest if guest.data_snapshot != null }
-  snapshot_ids = [each.value.data_snapshot]
-  lifecycle {
-    postcondition {
-      condition     = self.state == "completed"
-      error_message = "The data_snapshot of the guest ${each.key} is ${self.state}. Wait until it is completed, or name another one."
-    }
-    postcondition {
-      condition     = self.volume_size <= each.value.data_gib
-      error_message = "The data_snapshot of the guest ${each.key} does not fit on its disk. Set data_gib to ${self.volume_size} or more."
-    }
-    postcondition {
-      condition     = !self.encrypted
-      error_message = "AWS has encrypted the data_snapshot of the guest ${each.key}, so each plan would replace the disk again. Name an unencrypted snapshot."
-    }
-  }
-}
-
-resource "aws_ebs_volume" "guest" {
-  for_each          = var.guests
-  availability_zone = aws_subnet.node["a"].availability_zone
-  type              = "gp3"
-  size              = each.value.data_gib
-  snapshot_id       = each.value.data_snapshot == null ? null : data.aws_ebs_snapshot.guest_data[each.key].id # null keeps a restored disk
-  final_snapshot    = true
-  tags              = merge(local.guest_disk_tags, { Name = "${var.name}-guest-${each.key}-data", Guest = each.key })
-
-  # A guest formats only a disk of zeros, and encrypts the disk itself.
-  encrypted = false
-
-  # The deletion waits for the final snapshot, and a disk's first snapshot can take hours.
-  timeouts {
-    delete = "3h"
-  }
-  lifecycle {
-    precondition {
-      condition     = !data.aws_ebs_encryption_by_default.current.enabled
-      error_message = "A guest cannot format an encrypted volume. Switch off EBS encryption by default in this region."
-    }
-  }
-}
-
-resource "aws_volume_attachment" "guest" {
-  for_each                       = var.guests
-  instance_id                    = aws_instance.guest[each.key].id
-  volume_id                      = aws_ebs_volume.guest[each.key].id
-  device_name                    = "/dev/sdf"
-  stop_instance_before_detaching = true # The services stop, and leave a clean file system.
-}
-
-# The output guests compares these two lists. They name the VPC through a local value, and have no conditions of their own.
-# Otherwise a pending change of the VPC would postpone them until the plan is being applied.
-data "aws_ebs_volumes" "all_guests" {
-  tags = local.guest_disk_tags
-}
-
-data "aws_ebs_volumes" "named_guests" {
-  tags = data.aws_ebs_volumes.all_guests.tags
-  filter {
-    name   = "tag:Guest"
-    values = setunion(keys(var.guests), var.delete_guests, ["-"]) # a filter needs at least one value
+    ignore_changes       = all
+    replace_triggered_by = [aws_network_interface.guest[each.key].description]
   }
 }

@@ -24,16 +24,17 @@ output "security_group" {
 }
 
 output "guests" {
-  description = "Each guest's address and instance, and whether that instance still has an earlier image or type."
+  description = "Each guest's address, instance and disks, and whether that instance still has an earlier image or type."
   value = length(var.guests) == 0 ? null : { for name, guest in var.guests : name => {
     address  = aws_eip.guest[name].public_ip
     instance = aws_instance.guest[name].id
+    disks    = local.disk_sizes[name]
     outdated = aws_instance.guest[name].ami != aws_ami.guest[name].id || aws_instance.guest[name].instance_type != guest.instance_type
   } }
 
   # A forgotten -var or a mistyped name must not delete a guest's data. prevent_destroy would also forbid 'tofu destroy'.
   precondition {
     condition     = length(setsubtract(data.aws_ebs_volumes.all_guests.ids, data.aws_ebs_volumes.named_guests.ids)) == 0
-    error_message = "This plan would delete the data disk of a guest that the variable guests lacks. Put that variable into terraform.tfvars; 'tofu output guests' lists the names. To delete a guest on purpose, name it in delete_guests."
+    error_message = "This plan would delete the data disk of a guest, or an earlier disk, which the variable guests lacks. Put that variable into terraform.tfvars; 'tofu output guests' lists the names. To delete a guest or one of its disks on purpose, name it in delete_guests or delete_disks."
   }
 }

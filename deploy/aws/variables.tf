@@ -81,7 +81,8 @@ variable "guests" {
     ports         = set(string)               # such as [8443, "53/udp", "9000-9010"]
     clients       = optional(set(string), []) # the IPv4 networks that reach these ports, in addition to the operators
     instance_type = optional(string, "c7i.large")
-    data_gib      = optional(number, 10)  # can only grow
+    disks         = optional(map(number)) # GiB by number, such as { 1 = 10 }; of two disks, the guest copies the lower number to the higher
+    data_gib      = optional(number)      # short for disks = { 1 = data_gib }; the default is 10
     data_snapshot = optional(string)      # the id of a snapshot; a new value replaces the data disk with a copy of it
     isolated      = optional(bool, false) # the guest can connect only to the nodes, as the rehearsal of a backup should
   }))
@@ -108,6 +109,32 @@ variable "guests" {
   validation {
     condition     = alltrue([for guest in var.guests : !can(regex("^t[0-9]", guest.instance_type))])
     error_message = "The TPM of a t3 has too little memory for an attestation document, so all T types are refused. Use c7i.large."
+  }
+  validation {
+    condition = alltrue([for guest in var.guests :
+      contains([1, 2], length(guest.disks)) && alltrue([for number in keys(guest.disks) : can(regex("^[1-9][0-9]{0,5}$", number))])
+      if guest.disks != null
+    ])
+    error_message = "A guest has one or two disks, with numbers from 1 on, as in disks = { 1 = 10, 2 = 20 }. Delete the earlier disk before the next copy."
+  }
+  validation {
+    condition     = alltrue([for guest in var.guests : guest.disks == null || guest.data_gib == null])
+    error_message = "Give a guest either disks or data_gib. Write data_gib = 50 as disks = { 1 = 50 }."
+  }
+  validation {
+    condition     = alltrue([for guest in var.guests : guest.data_snapshot == null || try(length(guest.disks), 1) == 1])
+    error_message = "A guest with two disks cannot have a data_snapshot. Restore onto a single disk, and remove that setting before a copy."
+  }
+}
+
+variable "delete_disks" {
+  description = "The disks that you have removed from a guest on purpose, such as \"notes.1\". They are deleted, after a final snapshot."
+  type        = set(string)
+  default     = []
+  nullable    = false
+  validation {
+    condition     = alltrue([for disk in var.delete_disks : can(regex("^[a-z][a-z0-9-]*\\.[1-9][0-9]*$", disk))])
+    error_message = "Name a disk by its guest and its number, as in notes.1."
   }
 }
 

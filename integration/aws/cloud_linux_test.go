@@ -45,6 +45,7 @@ type networkCard struct {
 
 type instance struct {
 	ID, Snapshot, Volume string
+	Previous             string // the volume that was attached as /dev/sdp when the data volume appeared
 	BootMode, TPM        string
 	ENA                  bool
 	Reboots              int
@@ -181,7 +182,7 @@ func (c *cloud) bootMachine(address netip.Addr, i instance) error {
 	if c.hosts[address] == nil {
 		return fmt.Errorf("%s has lost its first address", i.ID)
 	}
-	p := c.startProcess(address, "unshare", "--mount", "env", "CLAVIGER_MACHINE="+i.ID, "boot", c.dir+"/"+i.Snapshot, c.dir+"/"+i.Volume)
+	p := c.startProcess(address, "unshare", "--mount", "env", "CLAVIGER_MACHINE="+i.ID, "boot", c.dir, i.Snapshot, i.Volume, i.Previous)
 	c.machines[address] = &machine{i, p}
 	return p.Await(startTimeout, "the setup endpoint is listening", "the management API is listening", "the guest has booted")
 }

@@ -41,11 +41,12 @@ func TestRehearsal(t *testing.T) {
 	r.typeThrough("guest logs", `web +\| Listening on ports`)
 	r.expectNewImageOnSameDisk(guestAddress, first[guestAddress].instance)
 	r.backUpAndRestore(readNote)
+	r.moveToNewDisk(readNote)
 	r.updateNodes()
 	for _, address := range nodeAddresses {
 		r.expectNewImageOnSameDisk(address, first[address].instance)
 	}
-	r.stopMachine(guestAddress) // it boots again, and must get its key from the new nodes
+	r.stopMachine(guestAddress) // it boots again, and must get the key of its new disk from the new nodes
 	r.expectNote("after the update of the guest and of all nodes, and a reboot of the guest", readNote)
 
 	r.typeThrough("claviger report", "")

@@ -51,7 +51,7 @@ func (r *reader) rehearseInSecondGuest(snapshot, readNote string) {
 
 	r.runAside(`tofu -chdir=deploy/aws apply -var 'delete_guests=["rehearsal"]'`)
 	deleteSnapshots := r.lines[indexOfLine(r.t, r.lines, "delete-snapshot")]
-	r.runAside(strings.Replace(deleteSnapshots, "-notes-", "-rehearsal-", 1))
+	r.runAside(strings.ReplaceAll(deleteSnapshots, "-notes-", "-rehearsal-"))
 }
 
 // expectBackup checks that a guest has the note from before the backup, and not the later one.

@@ -263,6 +263,117 @@ run "refuse_an_encrypted_snapshot" {
   expect_failures = [data.aws_ebs_snapshot.guest_data]
 }
 
+run "refuse_three_disks" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 1 = 10, 2 = 10, 3 = 10 } } }
+  }
+  expect_failures = [var.guests]
+}
+
+run "refuse_no_disk" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = {} } }
+  }
+  expect_failures = [var.guests]
+}
+
+run "refuse_a_disk_without_a_number" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { new = 10 } } }
+  }
+  expect_failures = [var.guests]
+}
+
+run "refuse_two_sizes_of_a_disk" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 1 = 10 }, data_gib = 20 } }
+  }
+  expect_failures = [var.guests]
+}
+
+run "refuse_a_snapshot_as_the_target_of_a_copy" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 1 = 10, 2 = 10 }, data_snapshot = "snap-1" } }
+  }
+  expect_failures = [var.guests]
+}
+
+run "refuse_a_copy_to_a_smaller_disk" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 1 = 20, 2 = 10 } } }
+  }
+  expect_failures = [aws_ebs_volume.guest]
+}
+
+run "refuse_to_delete_disks_by_a_pattern" {
+  command = plan
+  variables {
+    delete_disks = ["notes.*"]
+  }
+  expect_failures = [var.delete_disks]
+}
+
+run "order_disks_by_their_numbers" {
+  command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 9 = 10, 10 = 10 } } }
+  }
+  assert {
+    condition     = local.data_disk == { notes = "notes.10" } && local.previous_disk == { notes = "notes.9" }
+    error_message = "Disk 10 must follow disk 9."
+  }
+}
+
+run "add_a_guest" {
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], data_gib = 15 } }
+  }
+  assert {
+    condition     = aws_volume_attachment.guest["notes"].volume_id == aws_ebs_volume.guest["notes"].id && length(aws_volume_attachment.guest_previous) == 0
+    error_message = "A new guest must have exactly its data disk."
+  }
+}
+
+run "copy_to_a_new_disk" {
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [], disks = { 1 = 15, 2 = 20 } } }
+  }
+  assert {
+    condition     = { for key, disk in aws_ebs_volume.guest : key => "${disk.size} ${disk.tags.Name}" } == { "notes" = "15 claviger-guest-notes-previous", "notes.2" = "20 claviger-guest-notes-data" }
+    error_message = "The earlier disk must stay with its size, and backups must find the new one by its name."
+  }
+  assert {
+    condition = alltrue([
+      aws_volume_attachment.guest["notes"].volume_id == aws_ebs_volume.guest["notes.2"].id,
+      aws_volume_attachment.guest_previous["notes"].volume_id == aws_ebs_volume.guest["notes"].id,
+      aws_volume_attachment.guest_previous["notes"].device_name == "/dev/sdp",
+      aws_volume_attachment.guest_previous["notes"].instance_id == aws_volume_attachment.guest["notes"].instance_id,
+    ])
+    error_message = "The guest must find the new disk as its data disk, and the earlier one as previous."
+  }
+}
+
+run "delete_the_earlier_disk" {
+  variables {
+    guests       = { notes = { image = "tests/first.raw", ports = [], disks = { 2 = 20 } } }
+    delete_disks = ["notes.1"]
+  }
+  assert {
+    condition     = keys(aws_ebs_volume.guest) == ["notes.2"] && length(aws_volume_attachment.guest_previous) == 0
+    error_message = "Only the new disk must remain."
+  }
+  assert {
+    condition     = one(data.aws_ebs_volumes.named_guests.filter).values == toset(["notes", "notes.2", "-"])
+    error_message = "The check for forgotten disks must accept exactly the remaining disk and the deleted one."
+  }
+}
+
 run "new_image_and_type_change_no_node" {
   variables {
     image         = "tests/second.raw"

@@ -31,6 +31,7 @@ Method = Callable[..., Any]
 
 imports: dict[str, Any] = {}
 reboots: Counter[str] = Counter()
+previous_volumes: dict[str, str] = {}  # by instance
 # Each of the page's addresses is given out once, so a released address does not come back.
 unused_addresses = {f"claviger-{name}": f"198.51.100.{i}" for i, name in enumerate(["a", "b", "c", "guest-notes", "guest-rehearsal"], 1)}
 ec2_lock = threading.Lock()
@@ -139,6 +140,10 @@ def describe_instance(backend: Any, instance: Any) -> dict[str, Any]:
         return {}
     image = instance.launched_from
     attached = [v for v in backend.volumes.values() if v.attachment and v.attachment.instance is instance]
+    volumes = {v.attachment.device: v.id for v in attached if not v.encrypted}
+    # A guest looks for the previous disk only once, as soon as it has found its data disk.
+    if "/dev/sdf" in volumes:
+        previous_volumes.setdefault(instance.id, volumes.get("/dev/sdp", ""))
     return {
         "ID": instance.id,
         "Reboots": reboots[instance.id],
@@ -146,7 +151,8 @@ def describe_instance(backend: Any, instance: Any) -> dict[str, Any]:
         "BootMode": image.boot_mode,
         "TPM": image.tpm_support,
         "ENA": image.ena_support,
-        "Volume": next((v.id for v in attached if v.attachment.device == "/dev/sdf" and not v.encrypted), ""),
+        "Volume": volumes.get("/dev/sdf", ""),
+        "Previous": previous_volumes.get(instance.id, ""),
     }
 
 

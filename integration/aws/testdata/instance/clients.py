@@ -15,14 +15,22 @@ table = Path(os.environ["VOLUME"]) / "notes"
 visits = itertools.count(1)
 
 
+def read_notes(file: Path, key: AESGCM) -> list[bytes]:
+    rows = [bytes.fromhex(line) for line in file.read_text().split()]
+    return [key.decrypt(row[:NONCE_SIZE], row[NONCE_SIZE:], password) for row in rows]
+
+
 def query(_: str, *new_notes: bytes) -> list[bytes]:
     with table.open("a") as file:
         for note in new_notes:
             nonce = os.urandom(NONCE_SIZE)
             print((nonce + cipher.encrypt(nonce, note, password)).hex(), file=file)
-    rows = [bytes.fromhex(line) for line in table.read_text().split()]
-    return [cipher.decrypt(row[:NONCE_SIZE], row[NONCE_SIZE:], password) for row in rows]
+    return read_notes(table, cipher)
 
 
 def count_visit() -> int:
     return next(visits)
+
+
+if "PREVIOUS" in os.environ and not table.exists():
+    query("", *read_notes(Path(os.environ["PREVIOUS"]) / "notes", AESGCM((keys / "previous.key").read_bytes())))
