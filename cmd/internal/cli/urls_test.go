@@ -11,9 +11,9 @@ import (
 func TestDiskHolderIsNoPassword(t *testing.T) {
 	t.Parallel()
 	const holder = "disk:disk/data@909c00e9-4aa8-4842-8fc6-21ac6bf22b8e"
-	args := []string{"--holder", holder, "--holder=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host"}
-	got := redact.Error(errors.New(holder+"/c6083ced, "+holder+"/d63d4fa5, disk:hunter2@host"), possibleURLs(args)...)
-	if want := holder + "/c6083ced, " + holder + "/d63d4fa5, xxxxx@host"; got.Error() != want {
+	args := []string{"--holder", holder, "--holder=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host", holder + "/d63d4fa5+integrity"}
+	got := redact.Error(errors.New(holder+"/c6083ced, "+holder+"/d63d4fa5+integrity, disk:hunter2@host"), possibleURLs(args)...)
+	if want := holder + "/c6083ced, " + holder + "/d63d4fa5+integrity, xxxxx@host"; got.Error() != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

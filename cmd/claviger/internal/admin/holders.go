@@ -44,7 +44,7 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	}
 	return append(says,
 		fmt.Sprintf("any other backup that uses version %d or earlier also becomes unreadable", st.Counter),
-		"this does not erase old copies of a disk: they still open with the header of a rekeyed copy",
+		"this does not erase old copies of a disk that 0.14.0 or earlier has rekeyed: they still open with its newer header",
 	), nil
 }
 
@@ -53,6 +53,15 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 func isSharedByCopies(h *api.PolicyHolder) bool {
 	afterKey := h.Name[strings.LastIndexByte(h.Name, '@')+1:]
 	return h.Kind == api.HolderDisk && !strings.Contains(afterKey, "/")
+}
+
+// integrityNote returns the inventory's remark on a disk that is not known to have integrity protection. A guest ends the holder's
+// name with +integrity if the disk has it. Guests up to release 0.14.0 never do.
+func integrityNote(h *api.PolicyHolder) string {
+	if h.Kind != api.HolderDisk || strings.HasSuffix(h.Name, "+integrity") {
+		return ""
+	}
+	return "; NO INTEGRITY PROTECTION recorded"
 }
 
 // warnOfRootChange warns if a rotation gives an existing key version a different root.
@@ -115,8 +124,8 @@ func HolderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	case isSharedByCopies(h):
-		return fmt.Sprintf("needed by %s, version %s, as last recorded for any copy by a guest of 0.12.0 or earlier",
-			name, gate.VersionText(h.Generation, h.Counter))
+		return fmt.Sprintf("needed by %s, version %s, as last recorded for any copy by a guest of 0.12.0 or earlier%s",
+			name, gate.VersionText(h.Generation, h.Counter), integrityNote(h))
 	}
-	return fmt.Sprintf("needed by %s, version %s", name, gate.VersionText(h.Generation, h.Counter))
+	return fmt.Sprintf("needed by %s, version %s%s", name, gate.VersionText(h.Generation, h.Counter), integrityNote(h))
 }

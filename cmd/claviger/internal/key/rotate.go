@@ -27,10 +27,10 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 		Long: `Adds a key version to the policy. Earlier versions remain available until you run 'claviger key disable'.
 Every allowed build obtains the new version, so rotate only after a revocation has been applied.
 
-Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program of 'claviger run'
-keeps its version until it has re-encrypted its data. A Go program seals new blobs with the new version, and must seal its earlier
-blobs again: see docs/how-to/rotation.md. The agent's transit keys also switch to the new version, so verifiers need their new public keys.
-'claviger key inventory' shows which workloads still use old versions.
+Apps and function hosts re-encrypt their stores automatically. A disk keeps its key until its guest copies it to a new disk.
+A program of 'claviger run' keeps its version until it has re-encrypted its data. A Go program seals new blobs with the new version,
+and must seal its earlier blobs again: see docs/how-to/rotation.md. The agent's transit keys also switch to the new version, so
+verifiers need their new public keys. 'claviger key inventory' shows which workloads still use old versions.
 
 The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
 If a recovery has lost a rotation, use 'claviger repair', which finds the original root in your journal.

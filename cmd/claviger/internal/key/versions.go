@@ -52,8 +52,9 @@ request. The list is never complete: it lacks copies that were never opened, and
 Each kind of holder gets to a new version in its own way:
 
   store     a store of an app or function host, which is re-encrypted automatically while it runs
-  disk      one copy of an encrypted disk: run 'claviger disk rekey', as a running guest does daily
-            a guest prints its holder on the console; a deleted or moved copy leaves one behind
+  disk      one copy of an encrypted disk: copy it to a new disk, as docs/how-to/guests.md#move-to-a-new-disk describes
+            a guest prints its holder on the console; an earlier, deleted or moved disk stays listed
+            a name without +integrity is a disk that the host can change undetected, or is from a guest of 0.14.0 or earlier
   program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
             a key whose name begins with functions/ cannot move: keep its version, or delete the project
   named     a version that a program requested explicitly: proceed as for program
