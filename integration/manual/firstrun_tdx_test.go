@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,7 +38,10 @@ func TestGoogleGuide(t *testing.T) {
 		`images create notes-2 .*\n.*instances delete notes .*\n.*instances create notes --image notes-2`+keptDisk+`.*\ncurl `,
 		`snapshots create monday --source-disk notes-data `,
 		`create reference --image notes-2 --tags isolated .*source-snapshot=monday.*\n.*\ncurl .* --connect-to ::10.71.0.14:8443\n`,
-		`disks create notes-restored --source-snapshot monday .*\n.*instances delete notes .*\n.*--disk name=notes-restored,device-name=data,`)
+		`disks create notes-restored --source-snapshot monday .*\n.*instances delete notes .*\n.*--disk name=notes-restored,device-name=data,`,
+		`create reference --create-disk name=spare,device-name=previous,`,
+		`disks create notes-copy .*\n.*instances delete notes .*\n.*create notes --image notes-3 --disk name=notes-copy,device-name=data,auto-delete=no `+
+			`--disk name=notes-restored,device-name=previous,auto-delete=no .*\ncurl .*\n.*snapshots create after-copy --source-disk notes-copy `)
 	for _, create := range regexp.MustCompile(`instances create .*`).FindAllString(string(u.readFile("calls")), -1) {
 		if !strings.Contains(create, "--no-shielded-vtpm --no-shielded-integrity-monitoring") {
 			t.Errorf("%q leaves the virtual TPM on, which changes RTMR2", create)
@@ -70,7 +74,8 @@ func TestTDXServerGuide(t *testing.T) {
 	u.runUncounted("cat calls",
 		`stop claviger-vm@20\nrsync .*/20/data.raw monday.raw\nssh .*restart claviger-vm@20\n`,
 		`rsync .* monday.raw \S+/21/data.raw\nrsync .*/21/\nssh .*restart claviger-vm@21\ncurl .* --connect-to ::10.71.0.21:8443\n`,
-		`stop claviger-vm@20\nrsync .* monday.raw \S+/20/data.raw\nssh .*restart claviger-vm@20\ncurl `)
+		`stop claviger-vm@20\nrsync .* monday.raw \S+/20/data.raw\nssh .*restart claviger-vm@20\ncurl `,
+		`mv data.raw previous.raw .*\nssh .*restart claviger-vm@20\ncurl .*\nssh .*mv previous.raw earlier`)
 	network := repo.ReadFile(t, "deploy/tdx/network.xml")
 	for _, started := range regexp.MustCompile(`restart claviger-vm@(\d+)`).FindAllStringSubmatch(string(u.readFile("calls")), -1) {
 		lease := fmt.Sprintf(`mac="52:54:00:71:00:%s" ip="10.71.0.%[1]s"`, started[1])
@@ -112,6 +117,19 @@ SERVER=server
 	u.runUncounted(standIn+putDisk+"{ put_disk monday.raw 20; put_disk tuesday.raw 20; } | sort -u | wc -l", `^2$`)
 }
 
+// A reader repeats the commands for a new disk, for example after a lost connection. previous.raw then has the only copy of the data.
+func TestTDXGuideKeepsThePreviousDiskIfTheCopyIsRepeated(t *testing.T) {
+	testtier.Long(t)
+	const standIns = `claviger() { :; }; start-vm() { :; }; request() { :; }; systemctl() { :; }; chown() { :; }
+ssh() { (eval "${2//\/var\/lib\/claviger-vm\/20/.}"); }
+SERVER=server; echo rows >data.raw; touch previous.raw; set +e
+`
+	_, section, _ := strings.Cut(repo.ReadFile(t, "docs/how-to/tdx.md"), "Move to a new disk\n")
+	move := markdowntest.First(t, section, "sh")
+	u := &userShell{t: t, dir: t.TempDir()}
+	u.runUncounted(standIns+move+"\n"+move+"\nhead -c 5 previous.raw; stat -c %s data.raw", `\Arows\n21474836480$`)
+}
+
 // After a restore, the old disk still exists. An update that attached it would silently undo the restore, and a backup would copy old data.
 func TestGoogleGuideStaysOnTheRestoredDisk(t *testing.T) {
 	testtier.Long(t)
@@ -133,6 +151,7 @@ func followTDXGuide(t *testing.T, page string) *userShell {
 		t.Errorf("the page leads to a weak entry:\n%s", printed)
 	}
 	revocations := regexp.MustCompile(`(?m)^  claviger policy revoke .*`).FindAllString(printed, -1)
+	revocations = slices.Compact(revocations) // each later publication repeats the command
 	if len(revocations) != 1 {
 		t.Fatalf("the page prints %d revocations, want one for the first build:\n%s", len(revocations), printed)
 	}
@@ -149,6 +168,7 @@ func followTDXGuide(t *testing.T, page string) *userShell {
 			t.Errorf("the policy has the value of %q: %v, want %v\n%s", command, got, want, document)
 		}
 	}
+	u.runUncounted("claviger key versions acme/notes --cluster dist/first-run/first", `^version 1 +disabled`)
 	u.runUncounted("cat dist/first-run/report.json", `"answering"`)
 	return u
 }
