@@ -87,10 +87,15 @@ func (s *Service) signUnlisted(req api.AttestRequest, verdict api.Verdict, denia
 		return api.Verdict{}, err
 	}
 	appraisal := ear.Appraisal{Label: ear.LabelUnverified, Status: ear.Contraindicated}
-	for _, f := range verdict.Failures {
-		appraisal.Verdict.Failures = append(appraisal.Verdict.Failures, ear.Failure(f))
-	}
+	appraisal.Verdict.Failures = earFailures(verdict.Failures)
 	return s.signVerdict(req, verdict, appraisal, verdict.Time.Add(ear.DefaultLifetime))
+}
+
+func earFailures(failures []api.Failure) (converted []ear.Failure) {
+	for _, f := range failures {
+		converted = append(converted, ear.Failure(f))
+	}
+	return converted
 }
 
 // appraiseAndSign returns the verdict on genuine evidence. It checks the report data before the constraint, because the report data
@@ -115,6 +120,8 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, a 
 		verdict, err = refusalAsVerdict(verdict, reportDataErr)
 	} else if !c.IsZero() {
 		verdict, policyResult, err = s.applyConstraint(verdict, a, c)
+	} else if denial := s.checkWithoutConstraint(a); denial != nil {
+		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denial))
 	}
 	if err != nil {
 		return api.Verdict{}, err
@@ -124,6 +131,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, a 
 	if err != nil {
 		return api.Verdict{}, err
 	}
+	appraisal.Verdict.Failures = earFailures(verdict.Failures)
 	if req.ReportData != nil && reportDataErr == nil {
 		appraisal.EvidenceNonce = req.ReportData[:]
 	}
@@ -144,7 +152,7 @@ func (s *Service) applyConstraint(verdict api.Verdict, a *evidence.Assessment, c
 	}
 	denial := condition.checkEvidence(a.Verified(), a.Now()) // and not authorize, because the evidence need not be the caller's own
 	if denial == nil {
-		denial = s.checkTokenFirmware(&condition, a)
+		denial = s.checkForToken(&condition, a)
 	}
 	result, err := earPolicyOf(c, denial)
 	if err != nil {

@@ -75,25 +75,26 @@ func TestTokens(t *testing.T) {
 		executables ear.Value // 0: no claim, 1: unknown elements, 33: unrecognized, 96: contraindicated, 99: failed verification
 		label       string    // the TEE, or "evidence" if the quote could not be verified
 	}{
-		"accepted":             {ask(good, constraint), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
-		"no constraint":        {ask(good, ""), true, ear.None, 0, "sgx"},
-		"other code":           {ask(good, nodePolicy), false, ear.Contraindicated, 33, "sgx"},
-		"revoked version":      {ask(good, signer+"REVOKE:3"), false, ear.Contraindicated, 96, "sgx"},
-		"version in force":     {ask(good, signer+"REVOKE:2"), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
-		"other product":        {ask(good, strings.Replace(signer, "PROD:7", "PROD:8", 1)), false, ear.Contraindicated, 33, "sgx"},
-		"old, tolerated":       {ask(old, constraint), true, ear.Warning, ear.UnderSimulatedRoot, "sgx"},
-		"old, refused":         {ask(old, code+" SEC:SECURE"), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"old, no constraint":   {ask(old, ""), true, ear.Warning, 0, "sgx"},
-		"revoked platform":     {ask(w.newPlatform("gone", attest.StatusRevoked), constraint), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"debug":                {ask(good, constraint, enableDebug), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"debug, no constraint": {ask(good, "", enableDebug), true, ear.Contraindicated, 0, "sgx"},
-		"debug, tolerated":     {ask(good, code+" SEC:INSECURE", enableDebug), true, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"this channel":         {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &same }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
-		"another channel":      {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &other }), false, ear.Contraindicated, 0, "sgx"},
-		"OE report":            {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = oeReport(r.Quote) }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
-		"no nonce":             {with(ask(good, constraint), func(r *api.AttestRequest) { r.Nonce = nil }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
-		"cut":                  {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = r.Quote[:400] }), false, ear.None, 1, "evidence"},
-		"no collateral":        {with(ask(good, constraint), func(r *api.AttestRequest) { r.Collateral = nil }), false, ear.None, 0, "evidence"},
+		"accepted":               {ask(good, constraint), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
+		"no constraint":          {ask(good, ""), true, ear.None, 0, "sgx"},
+		"other code":             {ask(good, nodePolicy), false, ear.Contraindicated, 33, "sgx"},
+		"revoked version":        {ask(good, signer+"REVOKE:3"), false, ear.Contraindicated, 96, "sgx"},
+		"version in force":       {ask(good, signer+"REVOKE:2"), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
+		"other product":          {ask(good, strings.Replace(signer, "PROD:7", "PROD:8", 1)), false, ear.Contraindicated, 33, "sgx"},
+		"old, tolerated":         {ask(old, constraint), true, ear.Warning, ear.UnderSimulatedRoot, "sgx"},
+		"old, refused":           {ask(old, code+" SEC:SECURE"), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"old, no constraint":     {ask(old, ""), true, ear.Warning, 0, "sgx"},
+		"revoked platform":       {ask(w.newPlatform("gone", attest.StatusRevoked), constraint), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"revoked, no constraint": {ask(w.newPlatform("gone", attest.StatusRevoked), ""), false, ear.Contraindicated, 0, "sgx"},
+		"debug":                  {ask(good, constraint, enableDebug), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"debug, no constraint":   {ask(good, "", enableDebug), false, ear.Contraindicated, 0, "sgx"},
+		"debug, tolerated":       {ask(good, code+" SEC:INSECURE", enableDebug), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"this channel":           {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &same }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
+		"another channel":        {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &other }), false, ear.Contraindicated, 0, "sgx"},
+		"OE report":              {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = oeReport(r.Quote) }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
+		"no nonce":               {with(ask(good, constraint), func(r *api.AttestRequest) { r.Nonce = nil }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
+		"cut":                    {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = r.Quote[:400] }), false, ear.None, 1, "evidence"},
+		"no collateral":          {with(ask(good, constraint), func(r *api.AttestRequest) { r.Collateral = nil }), false, ear.None, 0, "evidence"},
 		"forged": {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = slices.Clone(r.Quote); r.Quote[sgx.HeaderSize+64] ^= 1 }),
 			false, ear.Contraindicated, 99, "evidence"},
 	} {
@@ -144,15 +145,15 @@ func TestTokens(t *testing.T) {
 func TestTokenOfFirmwareOnly(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	body := tdx.Body{MRTD: [48]byte{0x7d}, RTMR: [4][48]byte{1: {0x71}, 2: {0x72}}}
+	body := tdx.Body{MRTD: [48]byte{0x7d}, RTMR: [4][48]byte{0: {0x70}, 1: {0x71}, 2: {0x72}}}
 	body.TDAttributes[3] = 0x10 // SEPT_VE_DISABLE
 	quote := must[[]byte](t)(w.newPlatform("one", "").QuoteTDX(body))
 	c := must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock))
 	mrtd, zeros := "TD:7d"+strings.Repeat("00", 47), strings.Repeat("00", 47)
 	for text, want := range map[string]ear.Status{
-		mrtd + " FIRMWARE_ONLY_UNSAFE":                   ear.Warning,
-		mrtd + " RTMR1:71" + zeros + " RTMR2:72" + zeros: ear.Affirming,
-		mrtd + " RTMR1:71" + zeros + " RTMR2:73" + zeros: ear.Contraindicated,
+		mrtd + " FIRMWARE_ONLY_UNSAFE":                                         ear.Warning,
+		mrtd + " RTMR0:70" + zeros + " RTMR1:71" + zeros + " RTMR2:72" + zeros: ear.Affirming,
+		mrtd + " RTMR0:70" + zeros + " RTMR1:71" + zeros + " RTMR2:73" + zeros: ear.Contraindicated,
 	} {
 		_, r := w.attestWithToken(api.AttestRequest{Quote: quote, Collateral: must[[]byte](t)(c.Marshal()), Constraint: text})
 		if r.Appraisal.Status != want || (r.Appraisal.Vector.Executables == ear.Unrecognized) != (want != ear.Affirming) {
@@ -170,8 +171,8 @@ func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 	guest := must[[]byte](t)(p.QuoteSNP(snp.Report{Measurement: [48]byte{0x7d}, GuestSVN: 1}))
 	vm := must[[]byte](t)(p.QuoteAzure(simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 11: {11}}, SNP: &snp.Report{Measurement: [48]byte{0x7d}}}, [64]byte{}))
 	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
-	launch, zeros := "SNP:7d"+strings.Repeat("00", 47), strings.Repeat("00", 31)
-	others := " PCR8:00" + zeros + " PCR9:00" + zeros + " PCR11:0b" + zeros + " PCR12:00" + zeros
+	launch, zeros := "SNP:7d"+strings.Repeat("00", 47)+" AMDCPU:genoa", strings.Repeat("00", 31)
+	others := " PCR2:00" + zeros + " PCR8:00" + zeros + " PCR9:00" + zeros + " PCR11:0b" + zeros + " PCR12:00" + zeros
 	for _, c := range []struct {
 		quote  []byte
 		text   string
@@ -179,6 +180,7 @@ func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 		code   ear.Value
 	}{
 		{guest, launch + " KERNEL_HASHES", ear.Affirming, ear.UnderSimulatedRoot},
+		{guest, strings.TrimSuffix(launch, " AMDCPU:genoa") + " KERNEL_HASHES", ear.Contraindicated, ear.UnderSimulatedRoot}, // weak
 		{guest, launch + " FIRMWARE_ONLY_UNSAFE", ear.Warning, ear.Unrecognized},
 		{guest, "SNP:7e" + launch[6:] + " KERNEL_HASHES", ear.Contraindicated, ear.Unrecognized},
 		{guest, launch + " KERNEL_HASHES GUESTSVN:2", ear.Contraindicated, ear.Contraindicating},

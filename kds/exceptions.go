@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/govern"
@@ -97,30 +98,34 @@ func checkFirmware(
 	if firmware.Overdue && acceptsAnyFirmware(rules, a.Verified(), a.Now()) {
 		return nodepolicy.Firmware{}, nil
 	}
-	if exceptions == nil || firmware.Check(exceptions.Workloads) == nil {
+	if exceptions == nil {
 		return firmware, nil
 	}
-	return firmware, &policy.Denied{Failures: []policy.Failure{{
-		Clause:     api.ClauseFirmware,
-		Want:       "firmware without overdue security updates",
-		Got:        fmt.Sprintf("%s firmware of %s (%s)", firmware.Processor, firmware.Date, claims.TCB.Status),
-		Advisories: claims.TCB.Advisories,
-		TCBDate:    claims.TCB.Date,
-		Hint: "update the machine's BIOS and microcode, or have the provider do so; " +
-			"until then, the cluster's operators can accept that date in cluster.yaml",
-	}}}
+	return firmware, verdict.CheckFirmware(claims, exceptions.Workloads)
 }
 
-// checkTokenFirmware is checkExceptions for a token. A weak constraint is not refused there, because the relying party has chosen
-// it, and the token only says that the evidence satisfies it.
-func (s *Service) checkTokenFirmware(c *condition, a *evidence.Assessment) error {
+// checkForToken makes the checks of a key release that follow the condition's own. A token has no realm that would keep debug
+// enclaves apart, so it refuses them even if the condition allows them.
+func (s *Service) checkForToken(c *condition, a *evidence.Assessment) error {
 	claims := a.Verified().Claims()
-	firmware, err := checkFirmware(s.machine.Exceptions(), c.rules, a, &claims)
-	s.noteNeeds(c, a, exceptionNeeds{firmware: firmware, firmwareRefused: err != nil})
+	if err := verdict.CheckNotDebug(&claims); err != nil {
+		return err
+	}
+	needs, err := s.checkExceptions(c, a, &claims)
+	s.noteNeeds(c, a, needs)
 	if err == nil && c.policy != nil {
 		s.noteForForecast(c, a)
 	}
 	return err
+}
+
+// checkWithoutConstraint decides about a token that says nothing about the code.
+func (s *Service) checkWithoutConstraint(a *evidence.Assessment) error {
+	want := verdict.Want{Firmware: nodepolicy.AnyFirmware()}
+	if exceptions := s.machine.Exceptions(); exceptions != nil {
+		want.Firmware = exceptions.Workloads
+	}
+	return verdict.Check(a.Verified(), want, a.Now())
 }
 
 // acceptsAnyFirmware reports whether an entry accepts the status explicitly, or the host can read the enclave anyway.

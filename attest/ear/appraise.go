@@ -72,6 +72,7 @@ type Appraisal struct {
 // Verdict is the value of the claim ClaimVerdict. It gives the service's own answer, in addition to AR4SI's numeric claims.
 type Verdict struct {
 	// OK says that the evidence is genuine, carries the required report data, and is accepted by the policy, if any.
+	// Only nodes of 0.14.0 and earlier set it together with the status Contraindicated.
 	OK         bool      `json:"ok"`
 	Code       string    `json:"code,omitempty"`
 	Stage      string    `json:"stage,omitempty"`
@@ -101,11 +102,11 @@ func Appraise(c attest.Claims, p Policy) (Appraisal, error) {
 		return Appraisal{}, err
 	}
 	a := Appraisal{Label: string(c.TEE), Vector: vectorOf(c, p), Claims: raw}
-	a.Verdict = Verdict{OK: p.ID == "" || p.Accepted, Failures: p.Failures}
 	if p.ID != "" {
 		a.PolicyIDs = []string{p.ID}
 	}
 	a.Status = statusOf(a.Vector.Worst(), p)
+	a.Verdict = Verdict{OK: a.Status != Contraindicated, Failures: p.Failures}
 	return a, nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/framing"
 	"github.com/claviger/claviger/internal/strictjson"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -64,7 +65,8 @@ func reportData(keyType string, key []byte, challenges [][]byte) [64]byte {
 type Expect struct {
 	// Verifier verifies the evidence against the root of trust. It is required.
 	Verifier *attest.Verifier
-	// Constraint describes the code that the enclave must run. The zero Constraint accepts nothing.
+	// Constraint describes the code that the enclave must run. The zero Constraint accepts nothing, and neither does a weak
+	// one. Overdue firmware is refused, unless the constraint names each of its advisories.
 	Constraint policy.Constraint
 	// Now is the current time. It is required.
 	Now time.Time
@@ -107,7 +109,7 @@ func Verify(raw []byte, e Expect) (*Proof, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := e.Constraint.Check(verified, e.Now); err != nil {
+	if err := verdict.Check(verified, verdict.Want{Constraint: &e.Constraint}, e.Now); err != nil {
 		return nil, err
 	}
 

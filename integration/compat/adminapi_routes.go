@@ -127,6 +127,6 @@ func (s *site) attestOverHTTP() error {
 	reportData := strings.Repeat("00", 64)
 	return s.sendAdminCalls([]adminCall{
 		{route: attest, body: object{"quote": quote, "constraint": orders, "report_data": reportData}, want: object{"verdict": object{"ok": true}}},
-		{route: attest, body: object{"quote": quote, "constraint": "C:" + unknownHash}, want: object{"code": "evidence_refused"}},
+		{route: attest, body: object{"quote": quote, "constraint": "C:" + unknownHash, "report_data": reportData}, want: object{"code": "evidence_refused"}},
 	})
 }

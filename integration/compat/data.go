@@ -277,7 +277,8 @@ func (s *site) verifyToken() error {
 	}
 	for _, name := range tokens {
 		if err := s.claviger(nil, "attest", "verify", filepath.Base(name), "--cluster", "cluster.json", "--constraint", orders,
-			"--nonce", base64.URLEncoding.EncodeToString(a.Nonce), "--at", a.At.Format(time.RFC3339)); err != nil {
+			"--nonce", base64.URLEncoding.EncodeToString(a.Nonce), "--at", a.At.Format(time.RFC3339),
+			"--report-data", fmt.Sprintf("%x", [64]byte{})); err != nil {
 			return fmt.Errorf("%s: %w", filepath.Base(name), err)
 		}
 	}

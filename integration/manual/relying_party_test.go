@@ -205,7 +205,7 @@ func resultCases(r *pageReader) map[string]resultCase {
 	return map[string]resultCase{
 		"a good result":                       good,
 		"a foreign constraint":                attested(ours+"--machine attic --image foreign --constraint C:"+foreignBuild, "affirming", "not for our constraint"),
-		"a copied quote":                      attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD`, "affirming", "does not have our report data"),
+		"a copied quote":                      attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD --any-report-data-unsafe`, "affirming", "does not have our report data"),
 		"no constraint":                       attested(ours+"--machine laptop --image orders", "none", "not for our constraint"),
 		"another nonce":                       attested("--report-data $HASH --machine laptop --image orders --constraint $BUILD", "affirming", "not for our nonce"),
 		"a signed refusal":                    attested(ours+"--machine attic --image foreign --constraint $BUILD", "contraindicated", "status is not affirming"),

@@ -54,7 +54,7 @@ func TestTypeScriptClientApps(t *testing.T) {
 		other.Kind = kind
 		launch := other.Measurement()
 		pcrs := map[int]string{}
-		for _, n := range attest.AzurePCRs() {
+		for _, n := range attest.AzureBootPCRs() {
 			pcrs[n] = fmt.Sprintf("%x", other.PCR(n))
 		}
 		codes = append(codes, map[enclave.Kind]map[string]any{

@@ -50,6 +50,7 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 		"sgx on a revoked machine":          makeAttestation(t, pki, attestationOptions{tcb: attest.StatusRevoked}),
 		"of long ago":                       makeAttestation(t, pki, attestationOptions{at: forgedAt.AddDate(0, -10, 0)}),
 		"snp":                               makeAttestation(t, pki, attestationOptions{snp: &snp.Report{}}),
+		"snp on Milan":                      makeAttestation(t, pki, attestationOptions{snp: &snp.Report{}, milan: true}),
 		"snp in debug mode":                 makeAttestation(t, pki, attestationOptions{snp: &snp.Report{Policy: snp.PolicyDebug}}),
 		"snp that can be moved":             makeAttestation(t, pki, attestationOptions{snp: &snp.Report{Policy: snp.PolicyMigration}}),
 		"snp at another level":              makeAttestation(t, pki, attestationOptions{snp: &snp.Report{VMPL: 2}}),
@@ -91,6 +92,7 @@ type attestationOptions struct {
 	td        uint64      // if not zero, it is a TD with these attributes
 	snp       *snp.Report // if not nil, it is an SEV-SNP guest
 	azure     bool        // the TD or guest is a confidential VM on Azure
+	milan     bool
 	debug     bool
 	tcb       attest.Status
 	challenge []byte
@@ -116,7 +118,7 @@ func makeAttestation(t *testing.T, pki *simpki.PKI, s attestationOptions) json.R
 	if s.challenge != nil {
 		bound = field(bound, string(s.challenge))
 	}
-	m, err := pki.Platform(simpki.PlatformConfig{Name: "machine " + string(s.tcb), TCB: s.tcb})
+	m, err := pki.Platform(simpki.PlatformConfig{Name: "machine " + string(s.tcb), TCB: s.tcb, Milan: s.milan})
 	if err != nil {
 		t.Error(err)
 		return nil
@@ -150,7 +152,7 @@ func makeAttestation(t *testing.T, pki *simpki.PKI, s attestationOptions) json.R
 		document["quote"], err = m.QuoteSGX(r)
 	} else {
 		tee = attest.TDX
-		b := tdx.Body{MRTD: [48]byte{4}, RTMR: [4][48]byte{1: {5}, 2: {6}}, ReportData: sha512.Sum512(bound)}
+		b := tdx.Body{MRTD: [48]byte{4}, RTMR: [4][48]byte{0: {7}, 1: {5}, 2: {6}}, ReportData: sha512.Sum512(bound)}
 		endian.LittleEndian.PutUint64(b.TDAttributes[:], s.td)
 		if s.debug {
 			b.TDAttributes[0] |= 1
@@ -164,7 +166,11 @@ func makeAttestation(t *testing.T, pki *simpki.PKI, s attestationOptions) json.R
 	if s.at.IsZero() {
 		s.at = forgedAt
 	}
-	collateral, err := pki.Collateral(tee, m.FMSPC(), s.at)
+	ca := simpki.PlatformCA
+	if s.milan {
+		ca = "Milan"
+	}
+	collateral, err := pki.CollateralFor(tee, m.FMSPC(), ca, s.at)
 	if err != nil {
 		t.Error(err)
 		return nil

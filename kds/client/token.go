@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ear"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -17,6 +18,17 @@ import (
 // ErrToken means that an attestation result is genuine, but has an unexpected cluster, policy, enclave, epoch or root of trust.
 // Errors of package ear are returned unchanged.
 var ErrToken = errors.New("kds client: attestation result refused")
+
+// NotAffirmedError is an ErrToken for a result that is genuine and as expected, but does not approve the evidence.
+type NotAffirmedError struct {
+	Result *ear.Result // says why
+}
+
+func (e *NotAffirmedError) Error() string {
+	return "the result is genuine, but gives no approval of the evidence: status " + e.Result.Appraisal.Status.String()
+}
+
+func (e *NotAffirmedError) Unwrap() error { return ErrToken }
 
 // TokenVerifier checks attestation results of one cluster without a network. A relying party makes it from a cluster that it has
 // verified once, or from a cluster file. The zero TokenVerifier refuses everything.
@@ -76,19 +88,56 @@ type Expect struct {
 	// AnyNonceUnsafe skips the check of the nonce. Anybody who has seen the result can then replay it until it expires.
 	AnyNonceUnsafe bool
 	// Constraint is the constraint that the cluster must have checked. It does not have to be in canonical form. It is required
-	// unless AnyConstraintUnsafe is set.
+	// unless AnyConstraintUnsafe is set, and must have no policy.Constraint.Weaknesses.
 	Constraint string
 	// AnyConstraintUnsafe skips the check of the constraint. The caller must then check Result.Evidence itself.
 	AnyConstraintUnsafe bool
-	// ReportData, if set, must equal the report data in the evidence. This binds the result to a channel or key.
+	// ReportData must equal the report data in the evidence. This binds the result to a challenge, channel or key. It is required
+	// unless AnyReportDataUnsafe is set.
 	ReportData *api.ReportData
+	// AnyReportDataUnsafe skips the check of the report data. Anybody who has a copy of a good quote then passes.
+	AnyReportDataUnsafe bool
+	// AllowWarning also accepts the status ear.Warning, which outdated firmware has.
+	AllowWarning bool
 	// MinEpoch is the lowest epoch of the cluster to accept.
 	MinEpoch uint64
 }
 
-// Verify checks a result as of the given time. A negative result is not an error, so check Appraisal.Status. Only
-// ear.Affirming is an approval.
+// Verify checks a result as of the given time. It returns no error only if the caller may rely on the enclave: the result is
+// as expected, and its status is ear.Affirming, or its only warning is that of a fully patched SGX server. For any other status,
+// the error is a *NotAffirmedError.
 func (v *TokenVerifier) Verify(token string, now time.Time, want Expect) (*ear.Result, error) {
+	if (want.ReportData == nil) != want.AnyReportDataUnsafe {
+		return nil, fmt.Errorf("%w: set either Expect.ReportData, without which a copied quote passes, or AnyReportDataUnsafe", ErrConfig)
+	}
+	if c, err := policy.ParseConstraint(want.Constraint); err == nil { // verifyExpected reports a malformed one
+		if err := verdict.CheckConstraint(c); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrConfig, err)
+		}
+	}
+	r, err := v.verifyExpected(token, now, want)
+	if err != nil {
+		return nil, err
+	}
+	status := r.Appraisal.Status
+	acceptsWarning := status == ear.Warning && (want.AllowWarning || isPatchedSGX(r))
+	if status != ear.Affirming && !acceptsWarning {
+		return nil, &NotAffirmedError{Result: r}
+	}
+	return r, nil
+}
+
+// isPatchedSGX reports whether a policy has accepted the evidence, and only the TCB status SWHardeningNeeded causes a warning.
+// No update removes that status from most SGX servers.
+func isPatchedSGX(r *ear.Result) bool {
+	others := r.Appraisal.Vector
+	others.Hardware = ear.NoClaim
+	isAccepted := r.Appraisal.Verdict.OK && len(r.Appraisal.PolicyIDs) > 0
+	return isAccepted && r.Evidence.Status == attest.StatusSWHardeningNeeded && others.Worst() == ear.Affirming
+}
+
+// verifyExpected checks everything about a result except for its status.
+func (v *TokenVerifier) verifyExpected(token string, now time.Time, want Expect) (*ear.Result, error) {
 	policyID, err := want.policyID()
 	if err != nil {
 		return nil, err
@@ -166,7 +215,7 @@ func (c *Client) checkVerdict(v *api.Verdict, req *api.AttestRequest, epoch uint
 	if v.OK {
 		want.ReportData = req.ReportData
 	}
-	r, err := tokens.Verify(v.Token, v.Time, want)
+	r, err := tokens.verifyExpected(v.Token, v.Time, want)
 	if err != nil {
 		return err
 	}
@@ -180,6 +229,11 @@ func (c *Client) checkVerdict(v *api.Verdict, req *api.AttestRequest, epoch uint
 	}
 	if r.Evidence != nil && string(r.Evidence.Status) != v.Status {
 		return fmt.Errorf("%w: TCB status %q in the verdict, %q in the token", ErrToken, v.Status, r.Evidence.Status)
+	}
+	if v.OK && r.Appraisal.Status == ear.Contraindicated { // as nodes of 0.14.0 answer for a debug enclave
+		v.OK = false
+		v.Code = api.CodePolicyDenied
+		v.Error = "the evidence is genuine, but its result is contraindicated"
 	}
 	return nil
 }

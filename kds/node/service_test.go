@@ -66,8 +66,10 @@ func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	if err != nil || r.Appraisal.Status != ear.Affirming || r.Evidence.SGX.MREnclave != appImage.MREnclave() || !r.Evidence.Simulated {
 		t.Errorf("our client: %+v %v, want an affirming result for the simulated app", r, err)
 	}
-	if r, err := verifier.Verify(debugged.Token, now, want); err != nil || r.Appraisal.Status != ear.Contraindicated || !r.Evidence.Debug {
-		t.Errorf("our client, a debug enclave: %+v %v, want a contraindicated result with the debug flag", r, err)
+	_, err = verifier.Verify(debugged.Token, now, want)
+	refusal, ok := errors.AsType[*client.NotAffirmedError](err)
+	if !ok || refusal.Result.Appraisal.Status != ear.Contraindicated || !refusal.Result.Evidence.Debug {
+		t.Errorf("our client, a debug enclave: %v, want a contraindicated result with the debug flag", err)
 	}
 
 	pinned, err := json.Marshal(verifier.KeySet())

@@ -10,20 +10,21 @@ export interface Setting { now: number; root: string; documents: Record<string, 
 const day = 86_400_000, fill = (byte: string, bytes: number) => byte.padEnd(2 * bytes, '0');
 
 const build: Code = { mrenclave: fill('01', 32) }, signer: Code = { mrsigner: fill('02', 32), product: 7, minSVN: 3 };
-const image: Code = { mrtd: fill('04', 48), rtmr1: fill('05', 48), rtmr2: fill('06', 48) };
+const image: Code = { mrtd: fill('04', 48), rtmr0: fill('07', 48), rtmr1: fill('05', 48), rtmr2: fill('06', 48) };
 
 const launch = { measurement: fill('0b', 48) }, guest: Code = { ...launch, kernelHashes: true }, owner = { idKey: fill('0c', 48), minGuestSVN: 4 };
-const none = fill('', 32), pcrs = { 4: fill('04', 32), 8: none, 9: fill('09', 32), 11: fill('0b', 32), 12: none };
+const none = fill('', 32), pcrs = { 2: none, 4: fill('04', 32), 8: none, 9: fill('09', 32), 11: fill('0b', 32), 12: none };
 /** A register into which systemd has put a separator, and nothing else. */
 const separated = '3d458cfe55cc03ea1f443f1562beec8df51c75e14a9fcf9a7234a13f198e7969';
 
 /** Cases for SEV-SNP and Azure: label, document, allowed code, expected result, and text of the error. */
 const amdAndAzureCases: [string, string, Code | Code[], 'accepted' | AttestationCode, string?][] = [
 	['a guest', 'snp', guest, 'accepted'], ['a guest by its owner', 'snp', { ...owner, kernelHashes: true }, 'accepted'], ['any kernel', 'snp', { ...launch, firmwareOnlyUnsafe: true }, 'accepted'],
-	['all of a guest', 'snp', { ...guest, hostData: fill('0d', 32), vmpl: 0, processors: ['milan', 'genoa'], minTCB: ['genoa-snp23-microcode84', 'turin-fmc1'] }, 'accepted'],
+	['all of a guest', 'snp', { ...guest, hostData: fill('0d', 32), vmpl: 0, processors: ['turin', 'genoa'], minTCB: ['genoa-snp23-microcode84', 'turin-fmc1'] }, 'accepted'],
 	['another guest', 'snp', { measurement: fill('ff', 48), kernelHashes: true }, 'wrong_code', `measurement is ${fill('0b', 48)}`], ['another owner of a guest', 'snp', { idKey: fill('ff', 48), kernelHashes: true }, 'wrong_code', 'idKey is'],
 	['an old guest', 'snp', { ...owner, minGuestSVN: 5, kernelHashes: true }, 'wrong_code', 'guestSVN is 4'], ['other host data', 'snp', { ...guest, hostData: none }, 'wrong_code', 'hostData is'],
-	['another processor', 'snp', { ...guest, processors: ['turin'] }, 'wrong_code', 'processor is genoa'], ['newer firmware', 'snp', { ...guest, minTCB: ['genoa-snp255'] }, 'wrong_code', 'firmware is boot_loader 10'],
+	['Milan by default', 'snp on Milan', guest, 'wrong_code', 'processor is milan'], ['Milan by name', 'snp on Milan', { ...guest, processors: ['milan'] }, 'accepted'],
+	['another processor', 'snp', { ...guest, processors: ['turin'] }, 'wrong_code', 'processor is genoa'], ['newer firmware', 'snp', { ...guest, processors: ['genoa'], minTCB: ['genoa-snp255'] }, 'wrong_code', 'firmware is boot_loader 10'],
 	['another VMPL', 'snp at another level', guest, 'wrong_code', 'vmpl is 2'], ['the named VMPL', 'snp at another level', { ...guest, vmpl: 2 }, 'accepted'],
 	['a guest in debug mode', 'snp in debug mode', guest, 'debug'], ['a movable guest', 'snp that can be moved', guest, 'td_attributes', 'migration agent'],
 	['SGX for SNP', 'sgx', guest, 'wrong_code'], ['SNP for SGX', 'snp', build, 'wrong_code', 'snp'], ['SNP for TDX', 'snp', image, 'wrong_code'], ['TDX for SNP', 'tdx', guest, 'wrong_code'], ['one of many', 'snp', [build, image, guest], 'accepted'],
@@ -41,9 +42,10 @@ const badCode: [string, unknown][] = [
 	['a guest without a kernel', launch], ['both kernelHashes and firmwareOnlyUnsafe', { ...guest, firmwareOnlyUnsafe: true }], ['false for hashes', { ...launch, kernelHashes: false }], ['two guests in one', { ...guest, ...owner }], ['an owner of zeros', { idKey: fill('', 48), kernelHashes: true }],
 	['a VMPL that does not exist', { ...guest, vmpl: 4 }], ['no processors', { ...guest, processors: [] }], ['an unknown processor', { ...guest, processors: ['rome'] }], ['a guest with registers of a TD', { ...guest, rtmr1: fill('05', 48) }],
 	['firmware without versions', { ...guest, minTCB: ['genoa'] }], ['an unknown part', { ...guest, minTCB: ['genoa-bios3'] }], ['a part twice', { ...guest, minTCB: ['genoa-snp3-snp4'] }], ['FMC before Turin', { ...guest, minTCB: ['genoa-fmc3'] }],
+	['no RTMR0', { ...image, rtmr0: undefined }], ['a processor without a minimum', { ...guest, minTCB: ['genoa-snp3'] }],
 	['a product twice', { ...guest, minTCB: ['genoa-snp3', 'genoa-tee4'] }], ['no firmware', { ...guest, minTCB: [] }], ['a large version', { ...guest, minTCB: ['genoa-snp256'] }],
 	['PCRs alone', { pcrs }], ['no PCRs', { ...launch, pcrs: {} }], ['undefined PCRs', { ...launch, pcrs: undefined }], ['PCRs beside a kernel', { ...guest, pcrs }], ['PCRs beside RTMRs', { ...image, pcrs }], ['PCRs beside host data', { ...launch, hostData: none, pcrs }], ['PCRs beside a VMPL', { ...launch, vmpl: 0, pcrs }],
-	...[4, 8, 9, 11, 12].map((n): [string, unknown] => [`no PCR${n}`, { ...launch, pcrs: { ...pcrs, [n]: undefined } }]), ['a PCR that does not exist', { ...launch, pcrs: { ...pcrs, 24: none } }], ['a short PCR', { ...launch, pcrs: { ...pcrs, 7: '00' } }],
+	...[2, 4, 8, 9, 11, 12].map((n): [string, unknown] => [`no PCR${n}`, { ...launch, pcrs: { ...pcrs, [n]: undefined } }]), ['a PCR that does not exist', { ...launch, pcrs: { ...pcrs, 24: none } }], ['a short PCR', { ...launch, pcrs: { ...pcrs, 7: '00' } }],
 	['no boot loader', { ...launch, pcrs: { ...pcrs, 4: none } }], ['no command line', { ...launch, pcrs: { ...pcrs, 9: none, 11: none } }], ['separators for a command line', { ...launch, pcrs: { ...pcrs, 9: separated, 11: none } }],
 	['a TPM outside Azure', { ...guest, statelessTPM: true }], ['false for boundReport', { ...launch, pcrs, boundReport: false }],
 	['any kernel beside PCRs', { ...launch, firmwareOnlyUnsafe: true, pcrs }],

@@ -63,6 +63,9 @@ func (r *Running) configureTrust(cfg *client.Config) error {
 		return err
 	}
 	cfg.Constraint, err = policy.ParseConstraint(thisBuild[0])
+	if len(cfg.Constraint.Weaknesses()) > 0 { // on TDX, it lacks RTMR0, and clients refuse that
+		cfg.Constraint = constraint
+	}
 	return err
 }
 

@@ -156,7 +156,7 @@ func (w *world) clientConfig(change func(*client.Config)) client.Config {
 	w.t.Helper()
 	cfg := client.Config{
 		Host: &client.HTTP{URL: w.url}, Verifier: mustGet[*attest.Verifier](w.t)(attest.NewVerifier(attest.Config{Root: w.sim.Root()})),
-		Constraint: mustGet[policy.Constraint](w.t)(policy.ParseConstraint(w.image.Constraint())), Clock: func() time.Time { return now },
+		Constraint: mustGet[policy.Constraint](w.t)(policy.ParseConstraint(w.image.Recommended())), Clock: func() time.Time { return now },
 	}
 	if change != nil {
 		change(&cfg)

@@ -13,13 +13,13 @@ export interface Signer { mrsigner: string; product: number; minSVN: number }
 
 /**
  * One image for TDX. mrtd measures only the firmware, on which the host can boot any system. So rtmr1 and rtmr2, which measure the kernel
- * and the system, are required unless firmwareOnlyUnsafe declares that only firmware runs.
+ * and the system, are required unless firmwareOnlyUnsafe declares that only firmware runs. So is rtmr0, which measures the ACPI tables,
+ * because the host can run code through them.
  */
-export type Image = TDFields & ({ rtmr1: string; rtmr2: string } | { firmwareOnlyUnsafe: true; rtmr1?: string; rtmr2?: string });
+export type Image = TDFields & ({ rtmr0: string; rtmr1: string; rtmr2: string } | { firmwareOnlyUnsafe: true; rtmr0?: string; rtmr1?: string; rtmr2?: string });
 
 interface TDFields {
 	mrtd: string;
-	rtmr0?: string;
 	rtmr3?: string;
 	mrconfigid?: string;
 	mrowner?: string;
@@ -38,18 +38,19 @@ export type Guest = Launch & { hostData?: string; /** Default: 0. */ vmpl?: numb
 /** An SEV-SNP launch: either one measurement, or every launch that one ID key has signed (ID_KEY_DIGEST), from minGuestSVN on. */
 type Launch = ({ measurement: string } | { idKey: string }) & {
 	minGuestSVN?: number;
-	/** The accepted processors. Default: all. */
+	/** The accepted processors. Default: Genoa and Turin, because the owner of a Milan can forge reports of any code. */
 	processors?: ('milan' | 'genoa' | 'turin')[];
-	/** The minimum firmware versions, such as genoa-snp23-microcode84, with at most one entry for each product. */
+	/** The minimum firmware versions, such as genoa-snp23-microcode84, with one entry for each accepted processor. */
 	minTCB?: string[];
 };
 
 /**
  * One image for confidential VMs on Azure. The hardware measures only Microsoft’s paravisor, so PCRs of the virtual TPM must cover the boot
- * loader, kernel and command line. Give PCRs 4, 8, 9, 11 and 12 in hexadecimal. A PCR of zeros means that nothing was measured into it.
+ * loader, kernel and command line. Give PCRs 2, 4, 8, 9, 11 and 12 in hexadecimal. PCR 2 covers UEFI drivers, which could imitate the
+ * others. A PCR of zeros means that nothing was measured into it.
  */
 export type AzureImage = (Launch | Omit<TDFields, `rtmr${0 | 1 | 2 | 3}`>) & {
-	pcrs: Record<4 | 8 | 9 | 11 | 12, string> & Record<number, string>;
+	pcrs: Record<2 | 4 | 8 | 9 | 11 | 12, string> & Record<number, string>;
 	/** Requires a virtual TPM that has no state from the host. */
 	statelessTPM?: true;
 	/** Requires a hardware report that was made for this evidence. */
@@ -108,9 +109,10 @@ const rtmrKeys = ['rtmr0', 'rtmr1', 'rtmr2', 'rtmr3'];
 const tdKeys = ['mrconfigid', 'mrowner', 'mrownerconfig', 'mrservicetd'];
 const azureFlagKeys = ['statelessTPM', 'boundReport'];
 const products = ['milan', 'genoa', 'turin'];
+const defaultProcessors = ['genoa', 'turin'];
 
-/** The PCRs that cover the boot loader, kernel and command line on Azure. */
-const kernelPCRs = [4, 8, 9, 11, 12];
+/** The PCRs that cover the UEFI drivers, boot loader, kernel and command line on Azure. */
+const kernelPCRs = [2, 4, 8, 9, 11, 12];
 
 /** The size in bytes of each key that holds a measurement. */
 const measurementSizes: Record<string, number> = {
@@ -132,7 +134,7 @@ function keysOf(code: Code): { allowed: string[]; required: string[] } {
 	// TDX
 	if (has('mrtd')) {
 		if (isAzure) return { allowed: ['mrtd', ...tdKeys, 'pcrs', ...azureFlagKeys], required: ['mrtd', 'pcrs'] };
-		return { allowed: ['mrtd', ...rtmrKeys, ...tdKeys, 'firmwareOnlyUnsafe'], required: isFirmwareOnly ? ['mrtd'] : ['mrtd', 'rtmr1', 'rtmr2'] };
+		return { allowed: ['mrtd', ...rtmrKeys, ...tdKeys, 'firmwareOnlyUnsafe'], required: isFirmwareOnly ? ['mrtd'] : ['mrtd', 'rtmr0', 'rtmr1', 'rtmr2'] };
 	}
 
 	// SEV-SNP
@@ -164,7 +166,9 @@ export function compileCode(code: Code): Conditions {
 	// Conversely, only evidence from Azure has such PCRs.
 	conditions.set('tee', (_, { azure }) => (azure !== undefined) === ('pcrs' in code));
 	if (allowed.includes('vmpl')) conditions.set('vmpl', equalTo(0)); // the default, which the field vmpl replaces
+	if (allowed.includes('processors') && !fields.has('processors')) fields.set('processors', defaultProcessors);
 	for (const [key, value] of fields) addCondition(conditions, key, value);
+	if (fields.has('minTCB')) checkEveryProcessorHasMinimum([fields.get('processors')].flat(), [fields.get('minTCB')].flat());
 	return conditions;
 }
 
@@ -234,7 +238,13 @@ function processorCondition(names: unknown[]): Condition {
 	return (got) => names.includes(got);
 }
 
-/** Returns the condition for minTCB. Each entry applies to one product, and a product without an entry has no minimum. */
+function checkEveryProcessorHasMinimum(processors: unknown[], entries: unknown[]): void {
+	const covered: unknown[] = entries.map((entry) => parseMinTCB(String(entry))[0]);
+	const omitted = processors.filter((name) => !covered.includes(name));
+	if (omitted.length > 0) throw invalidPolicy(`minTCB omits ${omitted.join(', ')}, which would pass with any firmware; add an entry, or set processors`);
+}
+
+/** Returns the condition for minTCB. Each entry applies to one product. */
 function firmwareCondition(entries: unknown[]): Condition {
 	const minima = new Map(entries.map((entry) => parseMinTCB(String(entry))));
 	if (minima.size === 0 || minima.size !== entries.length) throw invalidPolicy('minTCB must have one entry per product');
@@ -292,7 +302,7 @@ function parseAzurePCRs(value: unknown): Map<number, string> {
 	const allPCRs = Array.from({ length: 24 }, (_, n) => n);
 	const pcrs = parsePCRs(value, 'pcrs', allPCRs, 32);
 	if (!kernelPCRs.every((n) => pcrs.has(n))) {
-		throw invalidPolicy(`pcrs needs all of ${kernelPCRs.join(', ')}, not all zeros, or the host could boot any kernel or command line`);
+		throw invalidPolicy(`pcrs needs all of ${kernelPCRs.join(', ')}, not all zeros, or the host could boot any driver, kernel or command line`);
 	}
 	checkKernelMeasured(pcrs);
 	return pcrs;

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/gate"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -14,7 +13,8 @@ type attestReply struct {
 	withWarnings
 }
 
-// attestEvidence succeeds only for genuine evidence that satisfies a constraint, so that a caller may check just the HTTP status.
+// attestEvidence succeeds only for genuine evidence that has the report data and satisfies a constraint, so that a caller may
+// check just the HTTP status.
 func (r *request) attestEvidence(ctx context.Context) (reply, error) {
 	var in api.AttestRequest
 	if err := r.decodeBody(&in); err != nil {
@@ -22,6 +22,9 @@ func (r *request) attestEvidence(ctx context.Context) (reply, error) {
 	}
 	if in.Constraint == "" {
 		return nil, invalidf("constraint is missing: without it, any genuine enclave would pass")
+	}
+	if in.ReportData == nil {
+		return nil, invalidf("report_data is missing: without it, a copy of somebody else's quote would pass")
 	}
 	constraint, err := userinput.ParseConstraint("constraint", in.Constraint)
 	if err != nil {
@@ -44,9 +47,6 @@ func (r *request) attestEvidence(ctx context.Context) (reply, error) {
 		p := problemf(codeEvidenceRefused, "%s", out.Verdict.Error)
 		p.Verdict = &out.Verdict
 		return nil, p
-	}
-	if in.ReportData == nil {
-		out.Warnings.Addf(gate.WarnNoReportData, "report_data is missing, so the evidence may be old, or copied from somebody else")
 	}
 	return out, nil
 }

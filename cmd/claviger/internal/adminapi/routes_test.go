@@ -67,7 +67,7 @@ func checkAttestation(s *testCluster) {
 		return s.bob.post("/v1/attest", toJSON(req))
 	}
 	attest(func(*api.AttestRequest) {}).wantField("verdict.ok", true).wantFieldContains("verdict.token", "eyJ").wantField("warnings", "[]")
-	attest(func(r *api.AttestRequest) { r.ReportData = nil }).wantFieldContains("warnings", "may be old")
+	attest(func(r *api.AttestRequest) { r.ReportData = nil }).wantProblem("400 invalid")
 	attest(func(r *api.AttestRequest) { r.ReportData = &api.ReportData{2} }).wantProblem("422 evidence_refused")
 	attest(func(r *api.AttestRequest) { r.Constraint = "C:" + measurementOf("old") }).wantProblem("422 evidence_refused").wantField("verdict.code", "policy_denied")
 	attest(func(r *api.AttestRequest) { r.Quote = r.Quote[:500] }).wantProblem("422 evidence_refused")

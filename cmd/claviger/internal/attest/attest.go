@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/remedy"
@@ -28,15 +29,16 @@ import (
 
 // attestFlags holds the flags of 'claviger attest'. They describe the request to the attestation service.
 type attestFlags struct {
-	cluster    connect.Flags
-	image      connect.ImageFlags
-	quote      string
-	collateral string
-	constraint string
-	reportData string
-	nonce      string
-	tokenAlg   string
-	tokenOut   string
+	cluster       connect.Flags
+	image         connect.ImageFlags
+	quote         string
+	collateral    string
+	constraint    string
+	reportData    string
+	anyReportData bool
+	nonce         string
+	tokenAlg      string
+	tokenOut      string
 }
 
 // Command returns 'claviger attest' with its subcommands.
@@ -49,13 +51,14 @@ from an enclave that this command simulates. NitroTPM and Nitro Enclave attestat
 operators have allowed AWS.
 
 The cluster signs the verdict as an EAT Attestation Result, a JWT that can be verified offline. Save it with --token-out
-and check it with 'claviger attest verify'. Without --constraint, the result only states that the evidence is genuine,
-and is never "affirming". The nonce proves that the result is fresh. To prove that the evidence is fresh, have the
-enclave hash a fixed label and your challenge into its report data, and pass that hash with --report-data. An enclave
-that quotes a caller's value unchanged lets that caller obtain its keys.
+and check it with 'claviger attest verify'. Without --constraint, the result says nothing about the code, and is never
+"affirming". The nonce proves that the result is fresh. To prove that the evidence is fresh, have the enclave hash a
+fixed label and your challenge into its report data, and pass that hash with --report-data, which --quote with
+--constraint requires. An enclave that quotes a caller's value unchanged lets that caller obtain its keys.
 
-The exit code is 1 if the evidence was refused. The result is still printed and saved.`,
-		Example: `  claviger attest --cluster cluster.json --quote quote.bin --constraint "C:$MRENCLAVE" --token-out result.jwt
+The exit code is 1 if the evidence was refused. A debug enclave is always refused. Overdue firmware and a weak constraint
+are refused unless the operators have made an exception. The result is still printed and saved.`,
+		Example: `  claviger attest --cluster cluster.json --quote quote.bin --constraint "C:$MRENCLAVE" --report-data "$REPORT_DATA" --token-out result.jwt
   claviger attest --sim tour/world.json --machine laptop --image orders --token-out result.jwt
   claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$REPORT_DATA"`,
 		Args: cli.NoCommand,
@@ -70,6 +73,7 @@ The exit code is 1 if the evidence was refused. The result is still printed and 
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the evidence must satisfy")
 	flags.StringVar(&f.reportData, "report-data", "",
 		"128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")
+	flags.BoolVar(&f.anyReportData, "any-report-data-unsafe", false, verification.AnyReportDataHelp)
 	flags.StringVar(&f.nonce, "nonce", "", "nonce to include in the result: 8 to 64 bytes in padded `base64url`; default random")
 	flags.StringVar(&f.tokenAlg, "token-alg", "", algHelp)
 	flags.StringVar(&f.tokenOut, "token-out", "", "write the signed result to this `file`")
@@ -206,6 +210,11 @@ func (f *attestFlags) buildRequest() (api.AttestRequest, error) {
 	req.ReportData, err = userinput.ParseReportData(f.reportData)
 	if err != nil {
 		return req, err
+	}
+	if hasQuote && f.constraint != "" { // a simulated enclave makes a new quote
+		if err := verification.RequireReportData(req.ReportData, f.anyReportData); err != nil {
+			return req, err
+		}
 	}
 	if f.nonce == "" {
 		req.Nonce = make(api.Nonce, 32)

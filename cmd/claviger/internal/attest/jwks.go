@@ -7,6 +7,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -69,6 +70,9 @@ func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
 	if err != nil {
 		return err
 	}
+	if err := verdict.CheckConstraint(constraint); err != nil {
+		return err
+	}
 	policyID, err := api.PolicyURN(constraint.String())
 	if err != nil {
 		return err
@@ -77,9 +81,6 @@ func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
 	s.Notice("expected status: " + ear.Affirming.String())
 	s.Notice("expected constraint: " + constraint.String())
 	s.Notice("expected appraisal policy id: " + policyID)
-	for _, weakness := range constraint.Weaknesses() {
-		s.Notice("warning: the constraint is weak: " + weakness.Error())
-	}
 	s.Notice("Also check the expiry, your nonce and the report data, as docs/how-to/relying-parties.md shows.")
 	return nil
 }

@@ -3,7 +3,6 @@ package attest
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/paste"
@@ -19,17 +19,13 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// errNotAffirmed reports that a result is genuine, but its status does not approve the evidence.
-var errNotAffirmed = errors.New("the result is genuine, but gives no approval of the evidence")
-
 // verifyFlags holds the flags of 'claviger attest verify'. They describe what the relying party expects of a result.
 type verifyFlags struct {
-	cluster      connect.Flags
-	nonce        string
-	reportData   string
-	at           string
-	allowWarning bool
-	want         client.Expect
+	cluster    connect.Flags
+	nonce      string
+	reportData string
+	at         string
+	want       client.Expect
 }
 
 func attestVerifyCommand(s *cli.Streams) *cobra.Command {
@@ -37,16 +33,15 @@ func attestVerifyCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "verify TOKEN", Short: "Check a signed result offline against a pinned cluster",
 		Long: `Verifies an attestation result offline, with the key that the cluster file pins. TOKEN is a file, or - for standard
-input. The sender of a result may have chosen its nonce and constraint, so specify the ones that you expect. Use the
---any flags only to inspect a result, never to make a trust decision.
+input. The sender of a result may have chosen its nonce and constraint, and may have submitted a copy of a good quote.
+So specify the nonce, the constraint and the report data that you expect. A weak constraint is refused. Use the --any flags
+only to inspect a result, never to make a trust decision.
 
-Anybody can submit a copy of a good quote. Only the report data ties the evidence to your challenge or connection, so the
-command warns if it accepts a result without --report-data.
-
-The exit code is 0 if the cluster affirms the evidence, and 1 if the result is forged, does not match or is not
-affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
+The exit code is 0 if the cluster affirms the evidence, or only warns that a fully patched SGX server needs software
+hardening. It is 1 if the result is forged, does not match or has another status. --allow-warning also accepts other
+warnings, such as outdated firmware.`,
 		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$REPORT_DATA"
-  claviger attest verify result.jwt --cluster cluster.json --any-constraint-unsafe --any-nonce-unsafe --json`,
+  claviger attest verify result.jwt --cluster cluster.json --any-constraint-unsafe --any-nonce-unsafe --any-report-data-unsafe`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error { return f.run(s, args[0]) },
 	}
@@ -58,9 +53,10 @@ affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
 	flags.StringVar(&f.nonce, "nonce", "", "expected nonce, in padded `base64url`; by default the result must have none")
 	flags.BoolVar(&f.want.AnyNonceUnsafe, "any-nonce-unsafe", false, "accept any nonce, which allows replayed results")
 	flags.StringVar(&f.reportData, "report-data", "", "128 `hex` digits that the evidence must carry")
+	flags.BoolVar(&f.want.AnyReportDataUnsafe, "any-report-data-unsafe", false, verification.AnyReportDataHelp)
 	flags.Uint64Var(&f.want.MinEpoch, "min-epoch", 0, "lowest `epoch` of the cluster to accept")
 	flags.StringVar(&f.at, "at", "", "check as of this `time`, RFC 3339; default now")
-	flags.BoolVar(&f.allowWarning, "allow-warning", false, "also exit with 0 if the status is warning")
+	flags.BoolVar(&f.want.AllowWarning, "allow-warning", false, "also exit with 0 if the status is warning")
 	return cmd
 }
 
@@ -98,10 +94,16 @@ func (f *verifyFlags) run(s *cli.Streams, name string) error {
 		return err
 	}
 	r, err := v.Verify(token, now, f.want)
+	if refusal, ok := errors.AsType[*client.NotAffirmedError](err); ok {
+		return errors.Join(printResult(s, refusal.Result), err)
+	}
 	if err != nil {
 		return err
 	}
+	return printResult(s, r)
+}
 
+func printResult(s *cli.Streams, r *ear.Result) error {
 	a := &r.Appraisal
 	out := verifiedResult{
 		Status:      a.Status,
@@ -117,28 +119,11 @@ func (f *verifyFlags) run(s *cli.Streams, name string) error {
 		VerifierID:  r.Verifier,
 		ReportBound: a.EvidenceNonce != nil,
 	}
-	err = s.Print(out, func(w io.Writer) {
+	return s.Print(out, func(w io.Writer) {
 		writeResult(w, r)
 		cli.Rows{W: w}.Add("nonce", "%s", nonceText(r.Nonce))
 	})
-	if err != nil {
-		return err
-	}
-
-	accepted := a.Status == ear.Affirming || (f.allowWarning && a.Status == ear.Warning)
-	if !accepted {
-		return fmt.Errorf("%w: status %s", errNotAffirmed, a.Status)
-	}
-	// The evidence is bound only by report data that the relying party itself expects. It is not enough that the requester of
-	// the result required specific report data, because the requester may have read it from a copied quote.
-	if f.want.ReportData == nil {
-		s.Notice(unboundWarning)
-	}
-	return nil
 }
-
-const unboundWarning = "warning: nothing binds this evidence to your request, so it may be a copy of another enclave's quote. " +
-	"Have the enclave hash a fixed label and your challenge into its report data, and pass that hash with --report-data: see docs/how-to/relying-parties.md"
 
 // parseExpectations checks the flags, completes f.want from them, and returns the time at which to verify the result.
 func (f *verifyFlags) parseExpectations() (time.Time, error) {
@@ -171,7 +156,10 @@ func (f *verifyFlags) parseExpectations() (time.Time, error) {
 		}
 	}
 	f.want.ReportData, err = userinput.ParseReportData(f.reportData)
-	return now, err
+	if err != nil {
+		return time.Time{}, err
+	}
+	return now, verification.RequireReportData(f.want.ReportData, f.want.AnyReportDataUnsafe)
 }
 
 // pinnedVerifier returns a verifier for tokens of the cluster that the cluster file pins.

@@ -40,46 +40,64 @@ func TestAWSDocuments(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	only := func(document, root []byte) parts {
+		return parts{"report": nil, "leaf": nil, "intermediate": nil, "crl": nil, "root": root, "document": document}
+	}
 	for i, c := range []struct {
-		kind     string
-		document []byte
-		demand   string
-		code     int
-		want     string
+		kind         string
+		document     []byte
+		demand, want string
 	}{
-		{"nitro-tpm", instance, `pcrs={"4":"` + hex.EncodeToString(value) + `"}`, 0, "genuine"},
-		{"nitrotpm", instance, "user_data=0102", 0, "genuine"},
-		{"nitro", enclave, "public_key=03", 0, "genuine"},
-		{"nitro", []byte(base64.StdEncoding.EncodeToString(enclave) + "\n"), "pcr_selection=[0]", 0, "genuine"},
-		{"nitro", []byte(hex.Dump(enclave)), "", 0, "genuine"},
-		{"nitro", []byte("0x" + hex.EncodeToString(enclave)), "", 0, "genuine"},
-		{"nitro", debug, "allow_debug=true", 0, `"debug": true`},
-		{"nitro", debug, "", 1, "refused (debug)"},
-		{"nitro", sign(false, map[int][]byte{1: value}), "", 1, "lacks PCR0"},
-		{"nitro", instance, "", 1, "its kind is nitro-tpm"},
-		{"nitro-tpm", enclave, "", 1, "its kind is nitro,"},
-		{"nitro", enclave, "user_data=01", 1, "refused (user_data)"},
-		{"nitro", enclave, "report_data=0102" + strings.Repeat("00", 62), 1, "refused (report_data)"},
-		{"nitro", enclave, "nonce=01", 1, "the document has none"},
-		{"nitro", enclave, "pcr_selection=[0,1]", 1, "refused (pcr_selection)"},
-		{"nitro", enclave, `pcrs={"1":"` + strings.Repeat("00", 48) + `"}`, 1, "refused (pcrs)"},
-		{"nitro", []byte{}, "", 1, "refused (truncated)"},
-		{"nitro", []byte{0xd2, 0x84, 0x44}, "", 1, "refused (truncated)"},
-		{"nitro", slices.Concat(enclave, []byte("\n")), "", 1, "refused (trailing_bytes)"},
-		{"nitro", enclave, "vmpl=0", 2, "cannot meet the demand"},
-		{"nitro", simulatedParts(t)["report"], "", 2, "SEV-SNP"},
+		{"nitro-tpm", instance, `"pcrs":{"4":"` + hex.EncodeToString(value) + `"}`, "genuine"},
+		{"nitrotpm", instance, `"user_data":"0102"`, "genuine"},
+		{"nitro", enclave, `"public_key":"03"`, "genuine"},
+		{"nitro", []byte(base64.StdEncoding.EncodeToString(enclave) + "\n"), `"pcr_selection":[0]`, "genuine"},
+		{"nitro", []byte(hex.Dump(enclave)), "", "genuine"},
+		{"nitro", []byte("0x" + hex.EncodeToString(enclave)), "", "genuine"},
+		{"nitro", debug, `"allow_debug":true`, "genuine"},
+		{"nitro", debug, "", "refused (debug)"},
+		{"nitro", sign(false, map[int][]byte{1: value}), "", "lacks PCR0"},
+		{"nitro", instance, "", "its kind is nitro-tpm"},
+		{"nitro-tpm", enclave, "", "its kind is nitro,"},
+		{"nitro", enclave, `"user_data":"01"`, "refused (user_data)"},
+		{"nitro", enclave, `"report_data":"0102` + strings.Repeat("00", 62) + `"`, "refused (report_data)"},
+		{"nitro", enclave, `"nonce":"01"`, "the document has none"},
+		{"nitro", enclave, `"pcr_selection":[0,1]`, "refused (pcr_selection)"},
+		{"nitro", enclave, `"pcrs":{"1":"` + strings.Repeat("00", 48) + `"}`, "refused (pcrs)"},
+		{"nitro", []byte{}, "", "refused (truncated)"},
+		{"nitro", []byte{0xd2, 0x84, 0x44}, "", "refused (truncated)"},
+		{"nitro", slices.Concat(enclave, []byte("\n")), "", "refused (trailing_bytes)"},
+		{"nitro", enclave, `"vmpl":0`, "cannot meet the demand"},
+		{"nitro", simulatedParts(t)["report"], "", "SEV-SNP"},
 	} {
-		args := []string{"--at", now.Format(time.RFC3339)}
-		if c.demand != "" {
-			args = append(args, "--demand", c.demand)
-		}
-		given := parts{"report": nil, "leaf": nil, "intermediate": nil, "root": inPEM(parsed.Bundle[0]), "document": c.document}
-		if code, output := runVerify(t, c.kind, given, args...); code != c.code || !strings.Contains(output, c.want) {
-			t.Errorf("case %d: exit code %d, want %d and %q: %s", i, code, c.code, c.want, output)
+		if got := answerVector(t, c.kind, only(c.document, inPEM(parsed.Bundle[0])), c.demand, now); !strings.Contains(got, c.want) {
+			t.Errorf("case %d: got %q, want %q", i, got, c.want)
 		}
 	}
-	if code, output := runVerify(t, "nitro", parts{"report": nil, "leaf": nil, "intermediate": nil, "root": nil, "document": enclave}); code != 1 || !strings.Contains(output, "refused (chain)") {
-		t.Errorf("a simulated document under AWS's root: exit code %d, want 1 and a refused chain: %s", code, output)
+
+	pcrs := map[int][]byte{0: value, 1: value, 2: value}
+	trusted := []byte("the simulator's root")
+	for i, c := range []struct {
+		kind           string
+		document, root []byte
+		reportData     string
+		code           int
+		want           string
+	}{
+		{"nitro", sign(false, pcrs), trusted, "", 0, "NOT CHECKED"},
+		{"nitro", sign(false, pcrs), nil, "", 1, "chain"},
+		{"nitro", sign(false, pcrs), trusted, strings.Repeat("00", 64), 1, "other report data"},
+		{"nitro-tpm", sign(false, pcrs), trusted, "", 1, "its kind is nitro,"},
+		{"nitro", sign(false, map[int][]byte{0: make([]byte, 48), 1: value, 2: value}), trusted, "", 1, "debug mode"},
+		{"nitro", sign(false, map[int][]byte{1: value, 2: value}), trusted, "", 1, "PCR"},
+	} {
+		args := []string{"--at", now.Format(time.RFC3339)}
+		if c.reportData != "" {
+			args = append(args, "--report-data", c.reportData)
+		}
+		if code, output := runVerify(t, c.kind, only(c.document, c.root), args...); code != c.code || !strings.Contains(output, c.want) {
+			t.Errorf("command %d: exit code %d, want %d and %q: %s", i, code, c.code, c.want, output)
+		}
 	}
 	if code, output := runVerify(t, "snp", parts{"report": enclave}); code != 2 || !strings.Contains(output, "document of AWS") {
 		t.Errorf("an AWS document as an SEV-SNP report: exit code %d, want 2 and the kind of the file: %s", code, output)
@@ -140,8 +158,8 @@ func TestSignedAWSFaults(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			given := parts{"report": nil, "leaf": nil, "intermediate": nil, "root": root, "document": raw}
-			if _, output := runVerify(t, kind, given, "--at", now.Format(time.RFC3339)); !strings.HasPrefix(output, c.want) {
+			given := parts{"report": nil, "leaf": nil, "intermediate": nil, "crl": nil, "root": root, "document": raw}
+			if output := answerVector(t, kind, given, "", now); !strings.HasPrefix(output, c.want) {
 				t.Errorf("%s, %s: want %q: %.100s", kind, name, c.want, output)
 			}
 		}

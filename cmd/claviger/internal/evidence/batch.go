@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/azure"
 	"github.com/claviger/claviger/internal/strictjson"
+	"github.com/claviger/claviger/policy"
 )
 
 // request is one line of a batch.
@@ -133,6 +133,11 @@ func reasonFor(err error) string {
 	if e, ok := errors.AsType[*attest.Error](err); ok {
 		return string(e.Stage)
 	}
+	if denied, ok := errors.AsType[*policy.Denied](err); ok && denied.Failures[0].Reason == policy.ReasonDebug {
+		return "debug"
+	} else if ok {
+		return denied.Failures[0].Clause
+	}
 	return "input"
 }
 
@@ -157,11 +162,10 @@ func (r *request) evaluate(now time.Time) answer {
 
 // prepareJob looks up the request's kind of evidence, parses its time and demand, and reads its files.
 func (r *request) prepareJob(now time.Time) (*kind, *job, error) {
-	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == r.Kind || (k.alias != "" && k.alias == r.Kind) })
-	if i < 0 {
+	k := findKind(r.Kind)
+	if k == nil {
 		return nil, nil, fmt.Errorf("unknown kind of evidence %q: take one of %s", r.Kind, strings.Join(kindNames(), ", "))
 	}
-	k := &kinds[i]
 
 	j := &job{now: now, explicitTime: r.At != nil}
 	var err error
@@ -174,6 +178,9 @@ func (r *request) prepareJob(now time.Time) (*kind, *job, error) {
 	j.demand, err = parseDemand(k, r.Demand)
 	if err != nil {
 		return nil, nil, err
+	}
+	if r.Files["root"] == "" { // this is no test vector, so a check must not be left out
+		k = &kind{name: k.name, parts: k.partsForVerdict(), verify: k.verify, parseOnly: k.parseOnly}
 	}
 	j.files, err = readParts(k, r.Files)
 	if err != nil {
@@ -199,18 +206,4 @@ func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 			return r.evaluate(time.Now()), false
 		}
 	})
-}
-
-func (a *answer) writeText(w io.Writer) {
-	switch {
-	case a.Valid == nil:
-		fmt.Fprintln(w, "parsed, but not verified")
-	case *a.Valid:
-		fmt.Fprintln(w, "genuine")
-	default:
-		fmt.Fprintf(w, "refused (%s)\n", a.Reason)
-	}
-	if text, err := json.MarshalIndent(a.Claims, "", "  "); err == nil && len(a.Claims) > 0 {
-		fmt.Fprintf(w, "%s\n", text)
-	}
 }

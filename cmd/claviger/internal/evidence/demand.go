@@ -11,10 +11,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/internal/azure"
-	"github.com/claviger/claviger/policy"
 )
 
 // Errors for evidence that does not meet a demand.
@@ -39,7 +37,7 @@ const (
 	azurePCRSize      = 32
 )
 
-// demand holds what the caller requires of the evidence. A field that is not set is not checked, except that debug guests
+// demand holds what a test vector requires of the evidence. A field that is not set is not checked, except that debug guests
 // are refused unless allowDebug is set.
 type demand struct {
 	reportData []byte
@@ -47,27 +45,10 @@ type demand struct {
 	userData   []byte // of the paravisor's report, or of AWS's document
 	publicKey  []byte
 	vmpl       *uint32
-	minTCB     *minTCB
+	minTCB     []byte
 	allowDebug bool
 	pcrs       map[int][]byte // on Azure, these are values of the SHA-256 bank
 	selection  []int          // PCRs that must have been quoted
-}
-
-// parseDemandFlags converts the NAME=VALUE pairs of --demand to the form that a batch line has.
-func parseDemandFlags(pairs []string) (map[string]json.RawMessage, error) {
-	demands := make(map[string]json.RawMessage)
-	for _, pair := range pairs {
-		name, value, _ := strings.Cut(pair, "=")
-		if demands[name] != nil {
-			return nil, fmt.Errorf("demand %s is given twice", name)
-		}
-		if name == "pcrs" || name == "pcr_selection" {
-			demands[name] = json.RawMessage(value) // these values are already JSON
-		} else {
-			demands[name], _ = json.Marshal(value) // encoding a string cannot fail
-		}
-	}
-	return demands, nil
 }
 
 // parseDemand parses the demands of a request. It refuses any demand that is not checked for this kind of evidence.
@@ -110,7 +91,7 @@ func (d *demand) parseValue(k *kind, name string, raw json.RawMessage) (err erro
 	case "nonce":
 		d.nonce, err = parseHex(text, anySize)
 	case "min_tcb":
-		d.minTCB, err = parseMinTCB(text)
+		d.minTCB, err = parseHex(text, len(snp.TCB{}))
 	case "allow_debug":
 		d.allowDebug = text == "true"
 		if text != "true" && text != "false" {
@@ -172,62 +153,12 @@ func parseDemandedPCRs(raw []byte, size int) (map[int][]byte, error) {
 	return pcrs, nil
 }
 
-// minTCB is the oldest AMD firmware to accept. It is given either as the 8 raw bytes of a report's TCB field, or as versions
-// for each product in the syntax of policies.
-type minTCB struct {
-	raw      snp.TCB
-	products map[string]snp.Components // keyed by the product name in lower case; nil if raw is used
-}
-
-func parseMinTCB(text string) (*minTCB, error) {
-	if !strings.Contains(text, "-") {
-		raw, err := parseHex(text, len(snp.TCB{}))
-		if err != nil {
-			return nil, errors.New("use the form genoa-snp23-microcode84, or as 8 bytes in hexadecimal as in the report")
-		}
-		return &minTCB{raw: snp.TCB(raw)}, nil
-	}
-
-	floors := strings.Fields(strings.ReplaceAll(strings.ToLower(text), ",", " "))
-	// Let package policy check the syntax. Its parser accepts only a whole constraint, so wrap the floors in a dummy one.
-	constraint := "SNP:" + strings.Repeat("11", 48) + " KERNEL_HASHES AMDTCB:" + strings.Join(floors, " AMDTCB:")
-	if _, err := policy.ParseConstraint(constraint); err != nil {
-		return nil, err
-	}
-
-	m := &minTCB{products: make(map[string]snp.Components)}
-	for _, floor := range floors {
-		var c snp.Components
-		versions := map[string]*uint8{"fmc": &c.FMC, "bootloader": &c.BootLoader, "tee": &c.TEE, "snp": &c.SNP, "microcode": &c.Microcode}
-		// A floor is the product followed by component versions, as in genoa-snp23-microcode84.
-		parts := strings.Split(floor, "-")
-		for _, part := range parts[1:] {
-			name := strings.TrimRight(part, "0123456789")
-			n, err := strconv.ParseUint(part[len(name):], 10, 8)
-			if versions[name] == nil || err != nil {
-				return nil, fmt.Errorf("%s is not checked here; 'claviger quote verify --constraint' checks it", part)
-			}
-			*versions[name] = uint8(n)
-		}
-		m.products[parts[0]] = c
-	}
-	return m, nil
-}
-
-func (m *minTCB) checkReport(r *snp.Report, p snp.Product) error {
-	var below string // describes the components that are too old, or is empty
-	least, named := m.products[strings.ToLower(string(p))]
-	switch {
-	case named:
-		below = r.Below(p, least)
-	case m.products != nil:
-		return fmt.Errorf("%w: the machine is a %s, and min_tcb names no versions for it", snp.ErrProduct, p)
-	case m.raw.Components(p).TCB(p) != m.raw: // decoding and encoding again drops the reserved bytes
+// checkMinTCB compares a report's firmware with a minimum in the form of the report's TCB field.
+func checkMinTCB(r *snp.Report, p snp.Product, least snp.TCB) error {
+	if least.Components(p).TCB(p) != least { // decoding and encoding again drops the reserved bytes
 		return fmt.Errorf("%w: min_tcb sets bytes that are reserved on %s", snp.ErrProduct, p)
-	default:
-		below = r.ReportedTCB.Components(p).Below(m.raw.Components(p))
 	}
-	if below != "" {
+	if below := r.ReportedTCB.Components(p).Below(least.Components(p)); below != "" {
 		return fmt.Errorf("%w: %s", errMinTCB, below)
 	}
 	return nil
@@ -242,23 +173,11 @@ func (d *demand) checkSNP(r *snp.Report, p snp.Product) error {
 		return fmt.Errorf("%w: got %d, want %d", errVMPL, r.VMPL, *d.vmpl)
 	}
 	if d.minTCB != nil {
-		if err := d.minTCB.checkReport(r, p); err != nil {
+		if err := checkMinTCB(r, p, snp.TCB(d.minTCB)); err != nil {
 			return err
 		}
 	}
 	return checkDemandedValue(errReportData, d.reportData, r.ReportData[:])
-}
-
-// checkTDX checks that the claims of a verified quote meet the demand.
-func (d *demand) checkTDX(c *attest.Claims) error {
-	// These two statuses are always refused, as in 'claviger quote verify'.
-	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported {
-		return &attest.Error{Stage: attest.StageTCB, Err: fmt.Errorf("no policy accepts the TCB status %s", s)}
-	}
-	if c.Debug && !d.allowDebug {
-		return errDebug
-	}
-	return checkDemandedValue(errReportData, d.reportData, c.ReportData[:])
 }
 
 // checkTPM checks that a verified TPM quote meets the demand.

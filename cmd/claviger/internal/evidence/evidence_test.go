@@ -3,6 +3,7 @@ package evidence
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,7 +44,8 @@ func TestReportCannotControlTheTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	if err := verifyOne(&cli.Streams{Out: &out}, []string{"azure-hcl", "hcl_report=" + file}, "", nil); err != nil {
+	line := fmt.Sprintf(`{"kind":"azure-hcl","files":{"hcl_report":%q}}`, file)
+	if err := verifyBatch(t.Context(), &cli.Streams{In: strings.NewReader(line), Out: &out}, "-"); err != nil {
 		t.Fatal(err)
 	}
 	if output := out.String(); !strings.Contains(output, "faked") || strings.ContainsAny(output, "\u009b\u202e") {

@@ -13,11 +13,12 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/internal/azure"
 )
 
-// kind describes a kind of evidence: which parts (files) it has, which demands it supports, and how to verify it. A demand
-// is a value that the caller requires of the evidence, such as its report data.
+// kind describes a kind of evidence: which parts (files) it has, which demands it supports, and how a batch verifies it.
+// A demand is a value that a test vector requires of the evidence, such as its report data.
 type kind struct {
 	name          string
 	alias         string   // another spelling of name, or empty
@@ -25,6 +26,7 @@ type kind struct {
 	optional      []string // the optional parts
 	demands       []string // the names of the demands that this kind supports
 	verify        func(j *job) (claims map[string]any, err error)
+	batchOnly     bool // the kind is no whole evidence, so only test vectors have it
 	parseOnly     bool // the parts do not suffice for a verification, so the evidence is only parsed
 	variableSizes bool // user data and PCRs have no fixed size
 }
@@ -65,9 +67,26 @@ var kinds = []kind{
 	},
 	awsKind(attest.NitroTPM, "nitrotpm"),
 	awsKind(attest.Nitro, ""),
-	{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOptionalParts, verify: (*job).verifyAMDIssuer},
-	{name: "snp-claims", parts: []string{"report"}, verify: (*job).parseSNPClaims, parseOnly: true},
-	{name: "azure-hcl", parts: []string{"hcl_report"}, verify: (*job).parseHCLClaims, parseOnly: true},
+	{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOptionalParts, verify: (*job).verifyAMDIssuer, batchOnly: true},
+	{name: "snp-claims", parts: []string{"report"}, verify: (*job).parseSNPClaims, batchOnly: true, parseOnly: true},
+	{name: "azure-hcl", parts: []string{"hcl_report"}, verify: (*job).parseHCLClaims, batchOnly: true, parseOnly: true},
+}
+
+// findKind returns nil for an unknown name.
+func findKind(name string) *kind {
+	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == name || (k.alias != "" && k.alias == name) })
+	if i < 0 {
+		return nil
+	}
+	return &kinds[i]
+}
+
+// partsForVerdict returns the parts that are required under the vendor's root of trust.
+func (k *kind) partsForVerdict() []string {
+	if slices.Contains(k.optional, "crl") {
+		return append(slices.Clone(k.parts), "crl")
+	}
+	return k.parts
 }
 
 // job is a parsed request together with the contents of its files.
@@ -125,7 +144,26 @@ func (j *job) verifySNPReport(r *snp.Report) (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if j.files["root"] == nil {
+		evidence, err := attest.SNPEvidence(r.Append(nil), endorsement.Leaf, endorsement.Issuer)
+		if err != nil {
+			return nil, err
+		}
+		if _, err := j.judgeHardware(evidence); err != nil {
+			return nil, err
+		}
+	}
 	return snp.Describe(r, proof.Product), j.demand.checkSNP(r, proof.Product)
+}
+
+// judgeHardware gives a report or quote the verdict of 'claviger quote verify', under the vendor's root of trust.
+func (j *job) judgeHardware(evidence []byte) (*attest.Claims, error) {
+	v, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
+	if err != nil {
+		return nil, err
+	}
+	verdict := (&verification.Judge{Verifier: v}).Decide(evidence, collateralOf(j.files), j.now)
+	return verdict.Claims, verdict.Err
 }
 
 func (j *job) parseSNPClaims() (map[string]any, error) {
@@ -190,34 +228,17 @@ func (j *job) verifyAzureTDX() (map[string]any, error) {
 		return nil, fmt.Errorf("%w: it is from an SEV-SNP machine", azure.ErrVersion)
 	}
 
-	quote, err := attest.Parse(attest.Unpadded(j.files["td_quote"]))
+	c, err := j.judgeHardware(attest.Unpadded(j.files["td_quote"]))
 	if err != nil {
 		return nil, err
 	}
-	v, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
-	if err != nil {
-		return nil, err
-	}
-	collateral := &attest.Collateral{
-		TCBInfo:         j.files["tcb_info"],
-		QEIdentity:      j.files["qe_identity"],
-		TCBSigningChain: j.files["tcb_chain"],
-		PCKCRL:          j.files["pck_crl"],
-		RootCRL:         j.files["root_crl"],
-	}
-	verified, err := v.Verify(quote, collateral, j.now)
-	if err != nil {
-		return nil, err
-	}
-
-	c := verified.Claims()
 	if c.TDX == nil {
 		return nil, fmt.Errorf("%w: the quote is from %s", attest.ErrMismatch, c.TEE)
 	}
-	if err := j.demand.checkTDX(&c); err != nil {
+	if err := checkDemandedValue(errReportData, j.demand.reportData, c.ReportData[:]); err != nil {
 		return nil, err
 	}
-	return j.verifyParavisorAndTPM(r, c.ReportData, "tdx", describeTD(&c))
+	return j.verifyParavisorAndTPM(r, c.ReportData, "tdx", describeTD(c))
 }
 
 // verifyParavisorAndTPM verifies the rest of Azure's chain of trust, once the hardware's evidence is verified. The hardware's

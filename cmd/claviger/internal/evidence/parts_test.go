@@ -10,6 +10,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
+	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"maps"
@@ -21,10 +22,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/azure"
+	"github.com/claviger/claviger/internal/framing"
 )
 
 // parts holds the files of a piece of evidence, by their names on the command line.
@@ -48,11 +55,15 @@ var simulated = sync.OnceValues(func() (parts, error) {
 	if err != nil {
 		return nil, err
 	}
+	collateral, err := pki.Collateral(attest.SNP, machine.FMSPC(), time.Now())
+	if err != nil {
+		return nil, err
+	}
 	ask, _ := pem.Decode(chain)
-	// The simulator's root has Intel's name. Of a root, the command takes the name and the key alone.
+	// The simulator's root has Intel's name. Of a root, a batch takes the name and the key alone.
 	template := &x509.Certificate{Subject: pkix.Name{CommonName: "ARK-Genoa"}}
 	ark, err := x509.CreateCertificate(rand.Reader, template, template, pki.Root().Key, ed25519.NewKeyFromSeed(make([]byte, 32)))
-	return parts{"report": report, "leaf": vcek, "intermediate": ask.Bytes, "root": ark}, err
+	return parts{"report": report, "leaf": vcek, "intermediate": ask.Bytes, "root": ark, "crl": collateral.AMDCRL}, err
 })
 
 func simulatedParts(t *testing.T) parts {
@@ -64,24 +75,49 @@ func simulatedParts(t *testing.T) parts {
 	return maps.Clone(p)
 }
 
-// runVerify runs 'evidence verify' on the simulated evidence, with some parts replaced. A nil part is left out.
-func runVerify(t *testing.T, kind string, changed parts, args ...string) (code int, output string) {
+// writeParts writes the simulated evidence to files, with some parts replaced, and returns their names. A nil part is left out.
+func writeParts(t *testing.T, changed parts) map[string]string {
 	t.Helper()
 	all, dir := simulatedParts(t), t.TempDir()
 	maps.Copy(all, changed)
-	args = append([]string{"verify", kind}, args...)
+	names := make(map[string]string)
 	for part, raw := range all {
-		if raw == nil {
-			continue
+		if raw != nil {
+			names[part] = filepath.Join(dir, part)
+			clitest.Write(t, names[part], string(raw))
 		}
-		if err := os.WriteFile(filepath.Join(dir, part), raw, 0o600); err != nil {
-			t.Fatal(err)
+	}
+	return names
+}
+
+// runVerify runs 'evidence verify' on the files of writeParts. The part "root" only says whether to trust the simulator's root.
+func runVerify(t *testing.T, kind string, changed parts, args ...string) (code int, output string) {
+	t.Helper()
+	args = append([]string{"verify", kind}, args...)
+	for part, name := range writeParts(t, changed) {
+		if part == "root" {
+			clitest.Write(t, name, string(inPEM(simulatedParts(t)["root"])))
+			args = append(args, "--root", name)
+		} else {
+			args = append(args, part+"="+name)
 		}
-		args = append(args, part+"="+filepath.Join(dir, part))
 	}
 	var out bytes.Buffer
 	s := &cli.Streams{Out: &out, Err: &out}
 	return cli.Run(t.Context(), Command(s), s, args), out.String()
+}
+
+// answerVector passes the files of writeParts to a batch, with the members of its demand. It returns "genuine", or the refusal.
+func answerVector(t *testing.T, kind string, changed parts, demand string, at time.Time) string {
+	t.Helper()
+	r := request{Kind: kind, Files: writeParts(t, changed), At: new(at.Format(time.RFC3339))}
+	if err := json.Unmarshal([]byte("{"+demand+"}"), &r.Demand); err != nil {
+		t.Fatal(err)
+	}
+	if a := r.evaluate(at); a.Reason != "" {
+		return fmt.Sprintf("refused (%s): %s", a.Reason, a.Detail)
+	}
+	return "genuine"
 }
 
 func inPEM(ders ...[]byte) (text []byte) {
@@ -111,8 +147,8 @@ func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 	report, vcek, ask, ark := p["report"], p["leaf"], p["intermediate"], p["root"]
 	for name, changed := range map[string]parts{
 		"binary":            nil,
-		"PEM":               {"leaf": inPEM(vcek), "intermediate": inPEM(ask), "root": inPEM(ark)},
-		"AMD's cert_chain":  {"intermediate": inPEM(ask, ark), "root": inPEM(ask, ark)},
+		"PEM":               {"leaf": inPEM(vcek), "intermediate": inPEM(ask)},
+		"AMD's cert_chain":  {"intermediate": inPEM(ask, ark)},
 		"root first":        {"intermediate": inPEM(ark, ask)},
 		"one chain":         {"leaf": slices.Concat([]byte("subject=VCEK\n"), inPEM(ark, vcek, ask)), "intermediate": nil},
 		"Azure's metadata":  {"leaf": fmt.Appendf(nil, `{"vcekCert":%q,"certificateChain":%q}`, inPEM(vcek), inPEM(ask, ark)), "intermediate": nil},
@@ -126,12 +162,12 @@ func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 		"auxblob":           {"leaf": certificateTable(vcek, ask), "intermediate": nil},
 		"firmware's answer": {"report": slices.Concat([]byte{4: 0xA0, 5: 4, 31: 0}, report, make([]byte, 2784))},
 	} {
-		if code, output := runVerify(t, "snp", changed); code != cli.ExitDone || !strings.HasPrefix(output, "genuine") {
+		if code, output := runVerify(t, "snp", changed); code != cli.ExitDone || !strings.Contains(output, "genuine under") {
 			t.Errorf("%s: exit code %d, want 0 and the verdict genuine: %s", name, code, output)
 		}
 	}
 	// A root that comes with the evidence is not trusted.
-	if code, output := runVerify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(output, "(chain)") {
+	if code, output := runVerify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(output, "chain") {
 		t.Errorf("a root that is only in the chain: exit code %d, want 1 and a refused chain: %s", code, output)
 	}
 }
@@ -144,6 +180,7 @@ func TestWrongFilesAreNamed(t *testing.T) {
 		": it is a certificate":         {"report": p["leaf"]},
 		"it is a bare SEV-SNP report":   {"leaf": p["report"]},
 		"crl: it is a cert":             {"crl": inPEM(p["root"])},
+		`needs the part "crl"`:          {"crl": nil},
 		"crl is empty":                  {"crl": {}},
 		"web page":                      {"leaf": []byte("<html>429 Too Many Requests</html>")},
 		"it is a public key":            {"leaf": readTestdata(t, "ak.pem")},
@@ -162,27 +199,74 @@ func TestWrongFilesAreNamed(t *testing.T) {
 func TestDemands(t *testing.T) {
 	t.Parallel()
 	data := "AB" + strings.Repeat("00", 63)
-	for want, lines := range map[int][]string{
-		cli.ExitDone:   {"report_data=" + data, "report_data=0x" + data, "vmpl=0", "allow_debug=false", "min_tcb=genoa-snp1-microcode1", "min_tcb=milan-snp255,genoa-snp1"},
-		cli.ExitFailed: {"report_data=CD" + data[2:], "vmpl=1", "min_tcb=genoa-snp255", "min_tcb=milan-snp1", "min_tcb=00000000000000ff", "min_tcb=000000ff00000000"},
-		cli.ExitUsage: {
-			"report_data=", "report_data", "report_data=0x", "report_data=AB", "min_tcb=", "min_tcb=genoa-snp1-mit3", "min_tcb=genoa-x1", "vmpl=4", "allow_debug=yes",
-			"nonce=00", "user_data=" + data, "measurement=00", "vmpl=1 vmpl=0",
+	for want, demands := range map[string][]string{
+		"genuine":               {`"report_data":"` + data + `"`, `"report_data":"0x` + data + `"`, `"vmpl":0`, `"allow_debug":false`},
+		"refused (report_data)": {`"report_data":"CD` + data[2:] + `"`},
+		"refused (vmpl)":        {`"vmpl":1`},
+		"refused (min_tcb)":     {`"min_tcb":"00000000000000ff"`},
+		"refused (product)":     {`"min_tcb":"000000ff00000000"`},
+		"refused (input)": {
+			`"report_data":""`, `"report_data":"0x"`, `"report_data":"AB"`, `"min_tcb":""`, `"min_tcb":"genoa-snp1"`, `"vmpl":4`,
+			`"allow_debug":"yes"`, `"nonce":"00"`, `"measurement":"00"`,
 		},
 	} {
-		for _, line := range lines {
-			var args []string
-			for pair := range strings.FieldsSeq(line) {
-				args = append(args, "--demand", pair)
-			}
-			if code, output := runVerify(t, "snp", nil, args...); code != want {
-				t.Errorf("--demand %s: exit code %d, want %d: %s", line, code, want, output)
+		for _, demand := range demands {
+			if got := answerVector(t, "snp", parts{"crl": nil}, demand, time.Now()); !strings.HasPrefix(got, want) {
+				t.Errorf("demand %s: got %q, want %q", demand, got, want)
 			}
 		}
 	}
-	if code, output := runVerify(t, "snp-claims", parts{"leaf": nil, "intermediate": nil, "root": nil}, "--demand", "report_data="+data); code != cli.ExitUsage {
-		t.Errorf("a demand on snp-claims, which verifies nothing: exit code %d, want a usage error: %s", code, output)
+}
+
+// Under AMD's own root, nothing is approved without AMD's revocation list.
+func TestRevocationIsAlwaysChecked(t *testing.T) {
+	t.Parallel()
+	for kind, changed := range map[string]parts{"snp": {}, "amd-issuer": {"report": nil, "leaf": nil}} {
+		changed["crl"], changed["root"] = nil, nil
+		if got := answerVector(t, kind, changed, "", time.Now()); !strings.Contains(got, `needs the part "crl"`) {
+			t.Errorf("a batch with %s: got %q, want a refusal that names the part", kind, got)
+		}
+		if code, output := runVerify(t, kind, changed); code != cli.ExitUsage {
+			t.Errorf("%s: exit code %d, want a usage error: %s", kind, code, output)
+		}
 	}
+}
+
+func TestAzurePartsAreAssembled(t *testing.T) {
+	t.Parallel()
+	world := sim.NewWorld([32]byte{1}, nil)
+	root := filepath.Join(t.TempDir(), "root.pem")
+	if err := verification.WriteRoot(root, world.Root()); err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []enclave.Kind{enclave.AzureSNP, enclave.AzureTDX} {
+		image := sim.Image{Kind: kind, Name: "app"}
+		raw := must(must(must(world.Machine("m")).Launch(image)).Quote(t.Context(), [64]byte{1}))
+		c := must(world.Collateral(t.Context(), raw))
+		given := parts{
+			"report": nil, "leaf": nil, "intermediate": nil, "root": nil, "crl": c.AMDCRL,
+			"tcb_info": c.TCBInfo, "qe_identity": c.QEIdentity, "tcb_chain": c.TCBSigningChain, "pck_crl": c.PCKCRL, "root_crl": c.RootCRL,
+		}
+		last := map[enclave.Kind]string{enclave.AzureSNP: "leaf intermediate", enclave.AzureTDX: "td_quote"}[kind]
+		rest := raw[len("claviger/evidence/v1\x00")+1:]
+		for part := range strings.FieldsSeq("hcl_report tpm_message tpm_signature pcrs report_data " + last) {
+			given[part], rest, _ = framing.First(rest, len(rest))
+		}
+		given["report_data"] = nil
+		for first, want := range map[string]int{"01": cli.ExitDone, "02": cli.ExitFailed} {
+			args := []string{"--root", root, "--constraint", image.Recommended(), "--report-data", first + strings.Repeat("00", 63)}
+			if code, output := runVerify(t, string(kind), given, args...); code != want {
+				t.Errorf("%s with report data %s…: exit code %d, want %d: %s", kind, first, code, want, output)
+			}
+		}
+	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
 }
 
 // A batch line with a misspelled, repeated or empty member is refused. Ignoring that member would silently skip a check.

@@ -2,13 +2,13 @@ package evidence
 
 import (
 	"encoding/json"
+	"maps"
 	"reflect"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
@@ -92,14 +92,21 @@ func TestAzureTDXMeetsReportData(t *testing.T) {
 	}
 }
 
-// The kind azure-tdx trusts only Intel's root, so a test cannot sign collateral for it. This test calls the TCB check directly.
-func TestAzureTDXRefusesARevokedTCB(t *testing.T) {
+// Without a root of its own, a line is no test vector, and the firmware of a genuine report counts.
+func TestBatchRatesFirmwareUnderAMDsRoot(t *testing.T) {
 	t.Parallel()
-	for status, want := range map[attest.Status]bool{attest.StatusUpToDate: true, attest.StatusRevoked: false, attest.StatusNotSupported: false} {
-		var c attest.Claims
-		c.TCB.Status = status
-		if err := new(demand).checkTDX(&c); (err == nil) != want {
-			t.Errorf("checkTDX with the status %s = %v, want accepted: %t", status, err, want)
+	refused := 0
+	for _, c := range vectortest.Platforms(t, "snp") {
+		if !*c.Expect.Valid || c.Files["crl"] == "" {
+			continue
 		}
+		r := request{Kind: c.Kind, Files: maps.Clone(c.Files)}
+		delete(r.Files, "root")
+		if r.evaluate(time.Unix(c.Time, 0)).Reason == "firmware" {
+			refused++
+		}
+	}
+	if refused == 0 {
+		t.Error("no report was refused for its firmware")
 	}
 }

@@ -29,7 +29,6 @@ const (
 	WarnKeysChange        = "keys_change"
 	WarnCommandOnly       = "command_only"
 	WarnSecretValue       = "secret_value"
-	WarnNoReportData      = "no_report_data"
 	WarnNotice            = "notice"
 )
 

@@ -36,7 +36,7 @@ With --every, it keeps watching and reports problems on standard error.`,
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), s, args[0]) },
 	}
 	f.cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&f.seen, "seen", "", "`file` that stores the last seen log head; created on the first run")
+	cmd.Flags().StringVar(&f.seen, "seen", "", "`file` that stores the last seen log head; required, and created on the first run")
 	cmd.Flags().StringVar(&f.witnesses, "witnesses", "", "`file` with the witnesses and their quorum")
 	cmd.Flags().DurationVar(&f.every, "every", 0, "keep running, and check at this `interval`")
 	return cmd
@@ -49,6 +49,9 @@ type watchFlags struct {
 }
 
 func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error {
+	if f.seen == "" {
+		return cli.Usagef("--seen is missing: without the last head, a rollback goes unnoticed. Name a file, which the first run creates")
+	}
 	file, err := f.cluster.PinnedOffline()
 	if err != nil {
 		return err
@@ -60,7 +63,7 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 
 	var last api.LogHead
 	_, err = os.Stat(f.seen)
-	if f.seen != "" && !errors.Is(err, fs.ErrNotExist) {
+	if !errors.Is(err, fs.ErrNotExist) {
 		raw, err := s.ReadFile(f.seen, api.MaxCosignedNote)
 		if err != nil {
 			return err
@@ -72,7 +75,7 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 		if err != nil {
 			return err
 		}
-		if f.seen != "" && current.Note != last { // current.Note is an api.LogHead, and its own field Note is the text to save
+		if current.Note != last { // current.Note is an api.LogHead, and its own field Note is the text to save
 			if err := files.Replace(f.seen, []byte(current.Note.Note)); err != nil {
 				return err
 			}

@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/verification"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/nodepolicy"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 	"github.com/claviger/claviger/kds/state"
@@ -96,7 +97,11 @@ var errGenesisPolicy = errors.New("the node policy has a line that is not a cano
 // the identity key.
 func VerifyGenesis(st *node.Statement, m *api.Manifest, t *verification.Trust, now time.Time) *verification.Verdict {
 	// Judge the quote on its own first, so that the operator can read its claims even if the statement is refused.
-	j := &verification.Judge{Verifier: t.Verifier}
+	// The statement has the operators' exceptions for firmware, which st.Verify applies.
+	admit := func(v *attest.Verified, at time.Time) error {
+		return verdict.Check(v, verdict.Want{Firmware: nodepolicy.AnyFirmware()}, at)
+	}
+	j := &verification.Judge{Verifier: t.Verifier, Admit: admit}
 	c, err := attest.ParseCollateral(st.Collateral)
 	if err != nil {
 		return verification.Refused(err)

@@ -51,16 +51,18 @@ func TestAWSNeedsNoCollateral(t *testing.T) {
 		t.Helper()
 		expectExit(t, stdin, code, want, append([]string{"quote", "verify", "--root", root, "--quote", "-"}, args...)...)
 	}
+	reportData := "07" + strings.Repeat("00", 63)
 	instance, nitro := sim.Image{Kind: enclave.NitroTPM, Name: "app"}, sim.Image{Kind: enclave.Nitro, Name: "app"}
 	for image, other := range map[sim.Image]sim.Image{instance: nitro, nitro: instance} {
 		raw, pcr2 := quoteOf(image), fmt.Sprintf("%x", image.NitroPCR(2))
 		for _, file := range []string{raw, base64.StdEncoding.EncodeToString([]byte(raw)) + "\n", hex.EncodeToString([]byte(raw)), hex.Dump([]byte(raw))} {
 			expectExit(t, file, 0, pcr2, "quote", "inspect", "-")
-			verify(file, 0, pcr2, "--constraint", image.Constraint())
+			verify(file, 0, pcr2, "--constraint", image.Constraint(), "--report-data", reportData)
 		}
 		expectExit(t, raw, 0, `"2":"`+pcr2, "quote", "inspect", "--json", "-")
 		verify(raw, 0, "SIMULATED root", "--collateral-dir", dir)
-		verify(raw, 1, "got "+string(image.Kind)+" evidence", "--constraint", other.Constraint())
+		verify(raw, 1, "got "+string(image.Kind)+" evidence", "--constraint", other.Constraint(), "--report-data", reportData)
+		verify(raw, 2, "--report-data is missing", "--constraint", image.Constraint())
 		verify(raw, 1, "has expired", "--at", world.Now().Add(4*time.Hour).Format(time.RFC3339))
 		verify(raw[:len(raw)-1], 1, "truncated")
 		verify(raw+"x", 1, "trailing bytes")

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"testing"
 	"time"
@@ -90,6 +91,8 @@ func TestReferenceCases(t *testing.T) {
 	t.Logf("reference cases through quote verify --batch: %v", ran)
 }
 
+var refusalOfGenuine = regexp.MustCompile(`no policy accepts this TCB status|"got":"a debug enclave"|"clause":"firmware"`)
+
 // TestReferenceCollateral imports genuine Intel collateral into a directory under the default root, and verifies quotes with that
 // directory.
 func TestReferenceCollateral(t *testing.T) {
@@ -106,9 +109,10 @@ func TestReferenceCollateral(t *testing.T) {
 		do := func(args ...string) {
 			t.Helper()
 			out.Reset()
-			// Without a constraint, the command refuses a genuine quote of an unsupported or revoked platform. That is expected here.
-			refused := args[0] == "quote" && (c.Expect.Status == "NotSupported" || c.Expect.Status == "Revoked")
-			if code := run(t.Context(), append(args, "--json", "--at", l["at"]), nil, nil, &out, &errs); code != 0 && !refused {
+			code := run(t.Context(), append(args, "--json", "--at", l["at"]), nil, nil, &out, &errs)
+			// Much of the recorded evidence is genuine, but refused. The command then prints its claims too.
+			refused := args[0] == "quote" && refusalOfGenuine.Match(out.Bytes())
+			if code != 0 && !refused {
 				t.Fatalf("%s: %v: exit code %d: %s", c.ID, args, code, &errs)
 			}
 		}

@@ -77,6 +77,7 @@ func TestEvidenceOfOtherVendors(t *testing.T) {
 		{"quote inspect snp.bin", 0, "AMD Genoa"},
 		{"quote inspect --json azure-tdx.bin", 0, `"pcrs":{"0":`},
 		{"quote verify --root root.pem --quote snp.bin --bundle snp.json", 0, "MEASUREMENT"},
+		{"quote verify --root root.pem --quote snp.bin --bundle snp.json", 0, "NOT CHECKED     the code"},
 		{"quote verify --root root.pem --quote snp.bin --amd-crl amd.crl", 0, "AMD's list"},
 		{"quote verify --root root.pem --quote snp.bin --bundle azure-tdx.json", 1, "no AMD revocation list"},
 		{"quote verify --root root.pem --quote azure-snp.bin --bundle azure-snp.json", 0, "PCR11"},
@@ -108,8 +109,9 @@ func TestEvidenceOfOtherVendors(t *testing.T) {
 			t.Errorf("%s: exit code %d, want %d and %q:\n%s%s", step.args, code, step.code, step.want, &out, &errs)
 		}
 	}
-	for constraint, want := range map[string]int{image.Constraint(): 0, sim.App("app").Constraint(): 1} {
-		args := []string{"quote", "verify", "--root", in("root.pem"), "--quote", in("snp.bin"), "--bundle", in("snp.json"), "--constraint", constraint}
+	for constraint, want := range map[string]int{image.Recommended(): 0, image.Constraint(): 1, sim.App("app").Constraint(): 1} {
+		args := []string{"quote", "verify", "--root", in("root.pem"), "--quote", in("snp.bin"), "--bundle", in("snp.json"), "--constraint", constraint,
+			"--report-data", "07" + strings.Repeat("00", 63)}
 		if code := run(t.Context(), args, nil, nil, io.Discard, io.Discard); code != want {
 			t.Errorf("verify against %s: exit code %d, want %d", constraint, code, want)
 		}

@@ -2,7 +2,6 @@ package verification
 
 import (
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"time"
 
@@ -11,8 +10,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
-
-var errDebugEnclave = errors.New("genuine, but no policy accepts a Nitro Enclave in debug mode: start it without --debug-mode and --attach-console")
 
 // NitroFields holds the fields of an AWS attestation document.
 type NitroFields struct {

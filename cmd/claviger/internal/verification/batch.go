@@ -18,7 +18,8 @@ import (
 type batchLine struct {
 	ID json.RawMessage `json:"id"` // any JSON value; the verdict repeats it unchanged
 	Files
-	At json.RawMessage `json:"at"`
+	At         json.RawMessage `json:"at"`
+	ReportData *api.ReportData `json:"report_data"`
 
 	arrived time.Time
 }
@@ -64,6 +65,12 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 		return Refused(err)
 	}
 
+	want := j.want
+	want.ReportData = line.ReportData
+	if j.checkUsage(want) != nil {
+		return Refused(errors.New(`give either "report_data", without which a copied quote would pass, or --any-report-data-unsafe`))
+	}
+
 	// Unquote a JSON string. A number keeps its JSON text.
 	text := string(line.At)
 	if len(line.At) > 0 && line.At[0] == '"' {
@@ -85,5 +92,5 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if err != nil {
 		return Refused(err)
 	}
-	return j.Decide(quote, collateral, at)
+	return j.decideFor(want, quote, collateral, at)
 }

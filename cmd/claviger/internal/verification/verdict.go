@@ -10,12 +10,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/pflag"
+
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/verdict"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -41,20 +44,17 @@ func WritePCRs(table cli.Rows, pcrs map[int][]byte) {
 	}
 }
 
-// errTCBStatus refuses a TCB status that no policy could accept. It is used only without a constraint, because a
-// constraint checks the status itself.
-var errTCBStatus = errors.New("genuine, but no policy accepts this TCB status: the platform is revoked or too old to have one")
-
 // Verdict is one line of batch output, and the JSON of a single verification.
 type Verdict struct {
 	ID         json.RawMessage `json:"id,omitempty"`
 	OK         bool            `json:"ok"`
-	Stage      string          `json:"stage,omitempty"` // where it was refused: input, one of attest's stages, or policy
+	Stage      string          `json:"stage,omitempty"` // where it was refused: input, one of attest's stages, binding or policy
 	Error      string          `json:"error,omitempty"`
 	Status     attest.Status   `json:"status,omitempty"`
 	Advisories []string        `json:"advisories,omitempty"`
 	TCBDate    *time.Time      `json:"tcb_date,omitempty"`
 	Failures   []api.Failure   `json:"failures,omitempty"`
+	Unchecked  []string        `json:"unchecked,omitempty"` // what OK says nothing about: code, report_data
 	Claims     *attest.Claims  `json:"claims,omitempty"`
 
 	Err error `json:"-"`
@@ -62,15 +62,16 @@ type Verdict struct {
 
 // Judge verifies quotes. It holds what all verifications of one command share.
 type Judge struct {
-	s          *cli.Streams
-	base       string // the directory against which relative paths are resolved
-	Verifier   *attest.Verifier
-	constraint *policy.Constraint                      // if nil, only evidence that no policy could accept is refused
-	Admit      func(*attest.Verified, time.Time) error // if not nil, it is checked instead of the constraint
-	cache      fileCache                               // the collateral files of a batch
+	s             *cli.Streams
+	base          string // the directory against which relative paths are resolved
+	Verifier      *attest.Verifier
+	Admit         func(*attest.Verified, time.Time) error // if not nil, it decides instead of package verdict
+	want          verdict.Want
+	anyReportData bool      // a constraint may be checked without report data
+	cache         fileCache // the collateral files of a batch
 }
 
-// VerifyFlags holds the flags of 'claviger quote verify'.
+// VerifyFlags holds the flags of 'claviger quote verify'. 'claviger evidence verify' shares those of [VerifyFlags.Register].
 type VerifyFlags struct {
 	Files      Files
 	Bundle     string
@@ -79,22 +80,58 @@ type VerifyFlags struct {
 	Base       string
 	Root       string
 	Constraint string
+	ReportData string
 	Batch      string
+
+	AnyReportData bool
+}
+
+// Register adds the flags that say what is required of the evidence, and under which root of trust and time.
+func (f *VerifyFlags) Register(flags *pflag.FlagSet) {
+	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")
+	flags.StringVar(&f.Root, "root", "", "PEM `file` with a root of trust to use instead of the vendor's; its evidence counts as SIMULATED")
+	flags.StringVar(&f.Constraint, "constraint", "", "`text` of a policy constraint that the claims must satisfy")
+	flags.StringVar(&f.ReportData, "report-data", "", "128 `hex` digits that the evidence must carry; required with --constraint")
+	flags.BoolVar(&f.AnyReportData, "any-report-data-unsafe", false, AnyReportDataHelp)
+}
+
+// AnyReportDataHelp describes the flag --any-report-data-unsafe.
+const AnyReportDataHelp = "accept any report data, which allows copied quotes"
+
+// RequireReportData returns a usage error unless exactly one of --report-data and --any-report-data-unsafe is given.
+func RequireReportData(reportData *api.ReportData, acceptsAny bool) error {
+	switch {
+	case reportData != nil && acceptsAny:
+		return cli.Usagef("--report-data and --any-report-data-unsafe contradict each other; leave one out")
+	case reportData == nil && !acceptsAny:
+		return cli.Usagef("--report-data is missing, so a copy of another enclave's quote would pass\n" +
+			"Have the enclave hash a fixed label and your challenge into its report data, and pass that hash. " +
+			"To examine stored evidence, pass --any-report-data-unsafe")
+	}
+	return nil
 }
 
 // Run verifies the quote or the batch that the flags name, and prints the verdicts.
 func (f *VerifyFlags) Run(ctx context.Context, s *cli.Streams) error {
+	if f.Batch == "" {
+		return f.RunOn(s, func(j *Judge, at time.Time) ([]byte, *attest.Collateral, error) { return f.Evidence(ctx, j, at) })
+	}
 	j, err := f.Judge(s)
 	if err != nil {
 		return err
 	}
-	if f.Batch != "" {
-		if f.Files != (Files{}) || f.Bundle != "" || f.Dir != "" || f.At != "" {
-			return cli.Usagef("--batch takes its files and times from the lines; leave out the flags for single files")
-		}
-		return j.verifyBatch(ctx, f.Batch)
+	if f.Files != (Files{}) || f.Bundle != "" || f.Dir != "" || f.At != "" || f.ReportData != "" {
+		return cli.Usagef("--batch takes its files, times and report data from the lines; leave out the flags for single files")
 	}
+	return j.verifyBatch(ctx, f.Batch)
+}
 
+// RunOn verifies the evidence that load returns, and prints the verdict.
+func (f *VerifyFlags) RunOn(s *cli.Streams, load func(*Judge, time.Time) ([]byte, *attest.Collateral, error)) error {
+	j, err := f.Judge(s)
+	if err != nil {
+		return err
+	}
 	at := time.Now().UTC()
 	if f.At != "" {
 		at, err = userinput.ParseInstant(f.At)
@@ -102,9 +139,12 @@ func (f *VerifyFlags) Run(ctx context.Context, s *cli.Streams) error {
 			return err
 		}
 	}
-	quote, collateral, err := f.Evidence(ctx, j, at)
+	quote, collateral, err := load(j, at)
 	if err != nil {
 		return Reasoned(err)
+	}
+	if err := j.checkUsage(j.want); err != nil {
+		return err
 	}
 
 	v := j.Decide(quote, collateral, at)
@@ -115,6 +155,14 @@ func (f *VerifyFlags) Run(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	return v.Err
+}
+
+// checkUsage requires report data together with a constraint, because the verdict then identifies an enclave.
+func (j *Judge) checkUsage(want verdict.Want) error {
+	if want.Constraint == nil && want.ReportData == nil {
+		return nil
+	}
+	return RequireReportData(want.ReportData, j.anyReportData)
 }
 
 // Evidence reads the quote, and its collateral from the source that the flags select. An AWS document needs no collateral.
@@ -153,27 +201,35 @@ func (f *VerifyFlags) Evidence(ctx context.Context, j *Judge, at time.Time) ([]b
 	return quote, c, err
 }
 
-// Judge returns a Judge with the root of trust and the constraint that the flags specify.
+// Judge returns a Judge with the root of trust, the constraint and the report data that the flags specify.
 func (f *VerifyFlags) Judge(s *cli.Streams) (*Judge, error) {
 	root, err := ReadRoot(s, f.Root)
 	if err != nil {
 		return nil, err
 	}
-	j := &Judge{s: s, base: f.Base, cache: fileCache{s: s}}
+	j := &Judge{s: s, base: f.Base, cache: fileCache{s: s}, anyReportData: f.AnyReportData}
 	if f.Constraint != "" {
 		c, err := userinput.ParseConstraint("--constraint", f.Constraint)
 		if err != nil {
 			return nil, err
 		}
-		j.constraint = &c
+		j.want.Constraint = &c
+	}
+	j.want.ReportData, err = userinput.ParseReportData(f.ReportData)
+	if err != nil {
+		return nil, err
 	}
 	j.Verifier, err = attest.NewVerifier(attest.Config{Root: root})
 	return j, err
 }
 
-// Decide verifies a quote, and checks it against Admit or the constraint. It always returns a verdict, which includes the
+// Decide verifies a quote, and decides whether one may rely on it. It always returns a verdict, which includes the
 // claims whenever the evidence is genuine.
 func (j *Judge) Decide(quote []byte, collateral *attest.Collateral, at time.Time) *Verdict {
+	return j.decideFor(j.want, quote, collateral, at)
+}
+
+func (j *Judge) decideFor(want verdict.Want, quote []byte, collateral *attest.Collateral, at time.Time) *Verdict {
 	q, err := attest.ParseEvidence(quote)
 	if err != nil {
 		return Refused(err)
@@ -188,32 +244,46 @@ func (j *Judge) Decide(quote []byte, collateral *attest.Collateral, at time.Time
 	if !claims.TCB.Date.IsZero() {
 		v.TCBDate = &claims.TCB.Date
 	}
-	switch {
-	case j.Admit != nil:
-		if err := j.Admit(verified, at); err != nil {
-			v.Deny("policy", err)
-		}
-	case j.constraint != nil:
-		if err := j.constraint.Check(verified, at); err != nil {
-			v.Deny("policy", err)
-		}
-	case v.Status == attest.StatusRevoked, v.Status == attest.StatusNotSupported:
-		v.Deny(string(attest.StageTCB), fmt.Errorf("%w: %s", errTCBStatus, v.Status))
-	case claims.TEE == attest.Nitro && claims.Debug:
-		v.Deny("policy", errDebugEnclave)
+	if j.Admit != nil {
+		err = j.Admit(verified, at)
+	} else {
+		err = verdict.Check(verified, want, at)
+		v.Unchecked = uncheckedBy(want)
+	}
+	if err != nil {
+		v.Deny(stageOr(err, "policy"), err)
 	}
 	return v
+}
+
+func uncheckedBy(want verdict.Want) (names []string) {
+	if want.Constraint == nil {
+		names = append(names, "code")
+	}
+	if want.ReportData == nil {
+		names = append(names, "report_data")
+	}
+	return names
+}
+
+// uncheckedMeanings explains the values of Verdict.Unchecked.
+var uncheckedMeanings = map[string]string{
+	"code":        "the code: any program can make such evidence. Name yours with --constraint",
+	"report_data": "the report data: this may be a copy of an old quote. Name yours with --report-data",
 }
 
 // Refused returns a negative verdict for err. Its stage is that of an attest.Error, and "input" for any other error.
 func Refused(err error) *Verdict {
 	v := &Verdict{}
-	stage := "input"
-	if e, ok := errors.AsType[*attest.Error](err); ok {
-		stage = string(e.Stage)
-	}
-	v.Deny(stage, err)
+	v.Deny(stageOr(err, "input"), err)
 	return v
+}
+
+func stageOr(err error, fallback string) string {
+	if e, ok := errors.AsType[*attest.Error](err); ok {
+		return string(e.Stage)
+	}
+	return fallback
 }
 
 // Deny turns v into a refusal at the given stage.
@@ -238,6 +308,9 @@ func (v *Verdict) Write(w io.Writer) {
 		table.Add("verdict", "genuine under a SIMULATED root: this says nothing about hardware")
 	default:
 		table.Add("verdict", "genuine")
+	}
+	for _, name := range v.Unchecked {
+		table.Add("NOT CHECKED", "%s", uncheckedMeanings[name])
 	}
 	table.Add("TEE", "%s, quote version %d", c.TEE, c.QuoteVersion)
 	if x := c.Nitro; x != nil {
