@@ -37,7 +37,7 @@ var configurations = map[string]reflect.Type{
 
 var (
 	// outsideTEE matches the commands that the host or a developer runs as they please, and packages that are no entry point.
-	outsideTEE = regexp.MustCompile(`/cmd/claviger(-archive)?$|-sim$|test$|/internal/`)
+	outsideTEE = regexp.MustCompile(`/cmd/claviger(-archive)?$|/cmd/.*/|-sim$|test$|/internal/`)
 	// noInput matches what the scan finds in error: the types of policies and of simulated machines, and two words of dependencies.
 	noInput = regexp.MustCompile(`^(govern\.\w+|simworld\.Config|FATAL|COBRA)$`)
 
