@@ -165,7 +165,7 @@ func (h *handshake) connect(ctx context.Context, l *leaf) (Peer, error) {
 }
 
 func (h *handshake) accept(ctx context.Context, l *leaf) (Peer, error) {
-	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
+	if err := h.handshakeTLS(ctx, h.raw, l, tls.Server); err != nil {
 		return Peer{}, err
 	}
 	return h.runServer(ctx)
@@ -173,7 +173,7 @@ func (h *handshake) accept(ctx context.Context, l *leaf) (Peer, error) {
 
 // greetServer runs the TLS handshake and sends the first frame, which can directly follow the client's last TLS message.
 func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
-	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
+	if err := h.handshakeTLS(ctx, h.raw, l, tls.Client); err != nil {
 		return err
 	}
 	hello := clientHello2{Protocol: h.cfg.Protocols[0], WantEvidence: h.cfg.Verify != nil, Clock: h.cfg.now().Unix()}
@@ -187,14 +187,11 @@ func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
 }
 
 // handshakeTLS runs the TLS handshake, and records the peer's key, the negotiated protocol and the exporter in h.
-func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) error {
+// The caller passes tls.Client or tls.Server, so that a program that is only a client does not link a server's handshake.
+func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf, newConn func(net.Conn, *tls.Config) *tls.Conn) error {
 	config := l.tlsConfig(h.cfg)
 	config.NextProtos = h.offeredALPN()
-	if h.role == RoleClient {
-		h.tls = tls.Client(conn, config)
-	} else {
-		h.tls = tls.Server(conn, config)
-	}
+	h.tls = newConn(conn, config)
 
 	stopTimeout := h.startTLSTimeout(conn)
 	err := h.tls.HandshakeContext(ctx)

@@ -2,7 +2,9 @@ package startcheck
 
 import (
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
+	"io"
 	"net"
 	"runtime"
 	"slices"
@@ -36,23 +38,31 @@ func standardLibraryPrefersAES() bool {
 	return aes >= 0 && !slices.Contains(suites[:aes], tls.TLS_CHACHA20_POLY1305_SHA256)
 }
 
-// offeredCipherSuites returns the cipher suites of a TLS 1.3 ClientHello, which never leaves the process's memory.
+// offeredCipherSuites returns the cipher suites of a TLS 1.3 ClientHello (RFC 8446, section 4.1.2), which never leaves the process's
+// memory. It does not use tls.Server, which would add a server's whole handshake to programs that are only clients.
 func offeredCipherSuites() (suites []uint16) {
 	clientEnd, serverEnd := net.Pipe()
 	client := tls.Client(clientEnd, &tls.Config{ServerName: "startcheck.invalid", MinVersion: tls.VersionTLS13})
-	server := tls.Server(serverEnd, &tls.Config{
-		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			suites = hello.CipherSuites
-			return nil, errors.New("only the ClientHello is needed")
-		},
+	var handshake sync.WaitGroup
+	handshake.Go(func() {
+		_ = client.Handshake() // it fails when the other end is closed
+		_ = clientEnd.Close()
 	})
-	var sides sync.WaitGroup
-	for _, side := range []*tls.Conn{client, server} {
-		sides.Go(func() {
-			_ = side.Handshake() // the server ends it with an error
-			_ = side.NetConn().Close()
-		})
+	defer handshake.Wait()
+	defer serverEnd.Close()
+
+	const sessionIDAt = 5 + 4 + 2 + 32 // after the record's header, the message's header, the version and the random value
+	var start [sessionIDAt + 1]byte
+	if _, err := io.ReadFull(serverEnd, start[:]); err != nil {
+		return nil
 	}
-	sides.Wait()
+	sessionIDAndSize := make([]byte, int(start[sessionIDAt])+2)
+	if _, err := io.ReadFull(serverEnd, sessionIDAndSize); err != nil {
+		return nil
+	}
+	suites = make([]uint16, binary.BigEndian.Uint16(sessionIDAndSize[start[sessionIDAt]:])/2)
+	if err := binary.Read(serverEnd, binary.BigEndian, suites); err != nil {
+		return nil
+	}
 	return suites
 }
