@@ -126,8 +126,8 @@ func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, er
 	return (*sealing.Keys)(k).Key(ctx, name, version)
 }
 
-// Identity returns the private key for files that anybody has encrypted with age. Senders need only the recipient, which exists before
-// the program has ever run:
+// Identity returns one version of the private key of [Keys.Decrypt], for age files that are too large for memory. Unlike Decrypt, it
+// does not follow a rotation. Senders need only the recipient, which exists before the program has ever run:
 //
 //	claviger key public --policy POLICY:… --app orders --name inbox --key-version 1 --age
 //

@@ -23,6 +23,13 @@
 // It can delete a blob or replay an older one, and it sees a blob's size, policy and
 // key name. Data that must not be rolled back, such as a balance, belongs in a state: see [Keys.UpdateState].
 //
+// # Key pairs
+//
+// Anybody can encrypt a file to the program with age, and any JWT library verifies its signatures. Both follow a rotation by themselves.
+//
+//	order, err := keys.Decrypt(ctx, "inbox", file)
+//	receipt, err := keys.Sign(ctx, "receipts", []byte(`{"order": 7}`))
+//
 // # The pin
 //
 // The pin is a small public file that names the cluster, the policy, and the oldest epoch and node policy to trust. This command
@@ -72,7 +79,7 @@
 //
 // # Which package for which job
 //
-//   - Seal blobs and files, keep a small state without rollback, get a key for another library or an attestation token, or receive files that were encrypted with age: this package.
+//   - Seal blobs and files, keep a small state without rollback, get a key for another library or an attestation token, sign, or exchange files that are encrypted with age: this package.
 //   - Do the same from another language: 'claviger agent -- PROGRAM'.
 //   - Write a service with rollback-protected storage and end-to-end encrypted requests: [github.com/claviger/claviger/enclave/app].
 //   - Test either kind of program against moves, upgrades and outages: [github.com/claviger/claviger/enclave/app/apptest].

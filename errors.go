@@ -35,12 +35,12 @@ var (
 	ErrClosed = sealing.ErrClosed
 )
 
-// These errors say why a blob does not open. The host can cause each of them, and also [ErrKeyVersion], by changing the blob.
+// These errors say why a blob or an age file does not open. The host can cause each of them, and also [ErrKeyVersion], by changing the blob.
 var (
 	// ErrFormat means that the input does not begin with the complete header of a blob. It may be empty, or in another format.
 	ErrFormat = seal.ErrFormat
 
-	// ErrForeign means that the blob was sealed under another name, policy or cluster.
+	// ErrForeign means that the blob was sealed under another name, policy or cluster, or that no enabled version opens the age file.
 	ErrForeign = seal.ErrForeign
 
 	// ErrDamaged means that the blob was altered or truncated, or was sealed with other additional data.

@@ -34,7 +34,7 @@ var (
 
 // TestRingKeepsItsPromises checks the four promises of package blobs, on generated sequences of calls, outages, delayed replies,
 // rotations, revocations and restores. The node is real, and the time is fake. Every third sequence runs an app instead of the
-// root package. The others also have streams and a Sealer of package seal, and half of them a real agent with its streams and
+// root package. The others also have streams, key pairs and a Sealer of package seal, and half of them a real agent with its streams and
 // transit. ring_model_test.go has the expectations.
 func TestRingKeepsItsPromises(t *testing.T) {
 	testtier.Long(t)
@@ -45,6 +45,7 @@ func TestRingKeepsItsPromises(t *testing.T) {
 				s := newRingSequence(t, network, seed)
 				if keys, ok := s.program.(*claviger.Keys); ok {
 					s.addEntrances(keys)
+					s.addPairEntrances(keys)
 				}
 				if seed%3 == 2 && runAgent != nil {
 					s.startAgent()
@@ -63,7 +64,7 @@ func TestRingKeepsItsPromises(t *testing.T) {
 		t.Logf("%d of %d sequences checked %s", checked[check], *ringSeedCount, check)
 	}
 	required := []string{checkedOutage, checkedRevocation, checkedDisabled, checkedRepair, checkedFlood, checkedState, checkedDelay}
-	required = append(required, checkedStream, checkedRotatedStream, checkedReader, checkedSealer)
+	required = append(required, checkedStream, checkedRotatedStream, checkedReader, checkedSealer, checkedSigning, checkedEncrypting)
 	if runAgent != nil {
 		required = append(required, checkedAgentStream, checkedTransit)
 	}

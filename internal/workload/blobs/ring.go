@@ -1,4 +1,5 @@
-// Package blobs keeps the keys of a program's sealed blobs, for the root package and for App.Seal.
+// Package blobs keeps the keys of a program's sealed blobs, for the root package and for App.Seal, and the private halves of
+// its key pairs.
 //
 // A Ring makes four promises, which TestRingKeepsItsPromises checks on generated sequences:
 //
@@ -226,11 +227,8 @@ func (r *Ring) NewestVersion(ctx context.Context) (uint64, error) {
 
 // NewestVersionSince returns the newest counter, by an answer to a question that began after t.
 func (r *Ring) NewestVersionSince(ctx context.Context, t time.Time) (uint64, error) {
-	s, err := r.stateBy(ctx, t, r.cfg.Session.Allowed)
-	if err != nil {
-		return 0, err
-	}
-	return s.Live.Counter, nil
+	policy, err := r.PolicySince(ctx, t)
+	return policy.Live.Counter, err
 }
 
 // CheckRefusal is workload.Session.CheckRefusal.
@@ -260,5 +258,5 @@ func (r *Ring) Ready() error {
 func (r *Ring) Close() {
 	r.fetching.Close()
 	r.stopObserving()
-	r.update(func(s *state) { s.dropKeys(everyKey) })
+	r.update((*state).dropAllKeys)
 }

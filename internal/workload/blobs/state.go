@@ -18,6 +18,8 @@ type state struct {
 
 	keys    map[keyID]*entry
 	sealing *entry // the key of new blobs, or nil; it is one of keys
+
+	pairs map[PairID]remembered[pair] // private keys; a call may still use one that was dropped, so they are not overwritten
 }
 
 // awaitsRepair reports whether a restore may have lost something that the blobs need. Their hold can be confirmed before the policy.
@@ -75,7 +77,10 @@ func (r *Ring) update(change func(*state)) (before, after *state) {
 	return before, after
 }
 
-func everyKey(keyID) bool { return true }
+func (s *state) dropAllKeys() {
+	s.dropKeys(func(keyID) bool { return true })
+	s.pairs = nil
+}
 
 func (s *state) dropKeys(selects func(keyID) bool) {
 	for id, e := range s.keys {
@@ -94,7 +99,7 @@ func (s *state) follow(now *workload.Standing) {
 	before := s.Standing
 	s.Standing = now
 	if now.Verdict != nil {
-		s.dropKeys(everyKey)
+		s.dropAllKeys()
 	}
 	if now.Err != nil {
 		return
@@ -103,6 +108,9 @@ func (s *state) follow(now *workload.Standing) {
 	// After a restore, the versions can look the same as before and yet have other keys.
 	if s.sealing != nil && (now.Epoch != before.Epoch || now.Live.Counter != s.sealing.key.Version.Counter) {
 		s.sealing = nil
+	}
+	if s.pairs != nil && now.Policy != before.Policy {
+		s.pairs = nil
 	}
 	s.dropKeys(func(id keyID) bool {
 		if id.inherited != "" { // it ends with a version of the policy that the header does not name
@@ -117,9 +125,9 @@ func (r *Ring) observe(now *workload.Standing) {
 	isOffline := false
 	_, after := r.update(func(s *state) {
 		s.follow(now)
-		isOffline = len(s.keys) > 0 && time.Since(s.AnsweredAt) >= r.cfg.Offline
+		isOffline = len(s.keys)+len(s.pairs) > 0 && time.Since(s.AnsweredAt) >= r.cfg.Offline
 		if isOffline {
-			s.dropKeys(everyKey)
+			s.dropAllKeys()
 		}
 	})
 	if isOffline {

@@ -18,7 +18,7 @@ import (
 const (
 	// MaxPlaintext is the most that one request can seal.
 	MaxPlaintext = 16 << 20
-	// MaxBlob admits every result of sealing MaxPlaintext bytes, which adds a header and 16 bytes for each 64 KiB.
+	// MaxBlob admits every result of sealing or encrypting MaxPlaintext bytes, which adds a header and 16 bytes for each 64 KiB.
 	MaxBlob = MaxPlaintext + 64<<10
 	// Memory is what all large requests share. Those of up to httpserver.Own bytes need none of it, and so never wait.
 	Memory = 2 * copiesOfBody * MaxBlob
@@ -82,7 +82,7 @@ func explainBodyError(err error, limit int64) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, httpserver.ErrTooLarge) && limit >= MaxPlaintext:
-		return refusalf(codeTooLarge, "%v. Send larger data in pieces, with seal-stream/NAME or unseal-stream/NAME", err)
+		return refusalf(codeTooLarge, "%v. Seal or unseal larger data in pieces, with seal-stream/NAME or unseal-stream/NAME", err)
 	case errors.Is(err, httpserver.ErrTooLarge):
 		return refusalf(codeTooLarge, "%v", err)
 	case errors.Is(err, httpserver.ErrSlow):

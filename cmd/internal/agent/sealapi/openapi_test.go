@@ -73,7 +73,7 @@ func (o *openAPI) checkResponse(response *http.Response, body []byte) {
 
 func (o *openAPI) findPath(r *http.Request) string {
 	for path := range o.paths {
-		if mux.NewRouter().Path(sealapi.Prefix+path[1:]).Match(r, &mux.RouteMatch{}) {
+		if mux.NewRouter().UseEncodedPath().Path(sealapi.Prefix+path[1:]).Match(r, &mux.RouteMatch{}) {
 			return path
 		}
 	}

@@ -28,7 +28,7 @@ const (
 // route describes what a request must contain, and how it is answered.
 type route struct {
 	hasName           bool   // the path continues with /NAME
-	item              string // what follows that in the path, if anything: KEY, STATE or ID
+	item              string // what follows that in the path, if anything: KEY, ADDRESS, STATE or ID
 	parameter         string // the only one in the query, if any
 	hasAdditionalData bool
 	hasChallenge      bool // and an audience
@@ -54,6 +54,14 @@ var routes = map[string]*route{
 	"key":      {hasName: true, item: "KEY", parameter: "version", mediaType: binaryType, serve: (*Server).key},
 	"ready":    {hasName: true, allowsGet: true, mediaType: jsonType, serve: (*Server).ready},
 	"token":    {hasChallenge: true, maxBody: httpserver.Own, mediaType: "application/jwt", serve: (*Server).token},
+
+	"sign": {hasName: true, item: "KEY", maxBody: httpserver.Own, mediaType: "application/jose", serve: (*Server).sign},
+	"decrypt": {hasName: true, item: "KEY", maxBody: MaxBlob, mediaType: binaryType,
+		serve: (*Server).decrypt, await: (*Server).awaitDecrypting},
+	"encrypt": {hasName: true, item: "ADDRESS", maxBody: MaxPlaintext, mediaType: binaryType,
+		serve: (*Server).encrypt, await: (*Server).awaitEncrypting},
+	"recipient": {hasName: true, item: "ADDRESS", mediaType: textType, serve: (*Server).recipient},
+	"jwks":      {hasName: true, item: "ADDRESS", mediaType: jsonType, serve: (*Server).jwks},
 
 	"read-state":    {hasName: true, item: "STATE", maxBody: sealing.MaxStateBlob, mediaType: binaryType, serve: (*Server).readState},
 	"prepare-state": {hasName: true, item: "STATE", parameter: "after", maxBody: sealing.MaxState, mediaType: binaryType, serve: (*Server).prepareState},

@@ -133,6 +133,11 @@ func TestEveryOperationMatchesOpenAPI(t *testing.T) {
 	f.want("1", "POST commit-state/orders/count", f.prepareState("", "1"))
 	f.want("true", "GET ready/orders", "", "Authorization", "bearer "+f.token)
 
+	f.want(plaintext, "POST decrypt/orders/inbox", f.call("POST encrypt/orders/inbox", plaintext))
+	f.call("POST recipient/orders/inbox", "")
+	f.call("POST sign/orders/receipts", plaintext)
+	f.call("POST jwks/orders/receipts", "")
+
 	key := f.call("POST key/orders/db?version=1", "")
 	f.want(key, "POST key/orders/db?version=1", "")
 	if len(key) != 32 || key == f.call("POST key/orders/cache?version=1", "") || key == f.call("POST key/other/db?version=1", "") {
@@ -208,6 +213,8 @@ func TestLargestPlaintext(t *testing.T) {
 	largest := strings.Repeat("x", sealapi.MaxPlaintext)
 	f.want(largest, "POST unseal/orders", f.call("POST seal/orders", largest, row7...), row7...)
 	f.want("413 too_large", "POST seal/orders", largest+"x", row7...)
+	f.want(largest, "POST decrypt/orders/inbox", f.call("POST encrypt/orders/inbox", largest))
+	f.want("413 too_large", "POST encrypt/orders/inbox", largest+"x")
 }
 
 // Relying parties compute the report data themselves, so this test does too.
