@@ -321,6 +321,20 @@ def open_transit(cluster: Cluster, constraint: str, name: str, value: bytes, con
     )
 
 
+def open_age(cluster: Cluster, constraint: str, name: str, last_counter: int, binary: bytes) -> bytes:
+    try:
+        file = standards.AgeFile(binary)
+        for counter, root, realm in itertools.product(range(1, last_counter + 1), cluster.roots, cluster.realms):
+            key = Key(constraint, name, "age", counter)
+            if file_key := file.unwrap_x25519(derive_key(cluster.id, root, realm, key)):
+                plaintext = file.open(file_key)
+                note(f"opened with {key}, realm {realm}, {root}")
+                return plaintext
+    except (ValueError, InvalidTag):
+        raise RescueError("payload", "this is not a binary age file, or it is damaged") from None
+    raise RescueError("payload", f"no key version up to {last_counter} opens the file: a wrong address, or a snapshot from before a restore")
+
+
 def named_key(cluster: Cluster, args: argparse.Namespace) -> bytes:
     roots = [r for r in cluster.roots if args.root in (None, str(r.generation), r.id.hex())]
     if len(roots) != 1:
@@ -342,6 +356,13 @@ def policy_argument(text: str) -> str:
     if not found:
         raise argparse.ArgumentTypeError("unknown policy: give its id of 64 hexadecimal digits, not its name")
     return "POLICY:" + found[1].lower()
+
+
+def address_argument(text: str) -> tuple[str, str]:
+    found = re.fullmatch("([^/]+)/([a-z0-9_-]{1,64})/([a-z0-9_-]{1,64})", text)
+    if not found:
+        raise argparse.ArgumentTypeError("write POLICY:<id>/NAME/KEY")
+    return policy_argument(found[1]), f"{found[2]}/key/{found[3]}"
 
 
 def constraint_argument(text: str) -> str:
@@ -384,6 +405,11 @@ def parse_arguments() -> argparse.Namespace:
     add_data_option(transit, "--context")
     add_data_option(transit, "--associated-data")
 
+    add = commands.add_parser("age", parents=[common], help="open an age file for a key pair").add_argument
+    add("file", help="the file, or - for standard input")
+    add("--address", type=address_argument, required=True, help="the key pair, as POLICY:<id>/NAME/KEY")
+    add("--last-counter", type=int, default=1000, metavar="N", help="the last key version to try; 1000 by default")
+
     key = commands.add_parser("key", parents=[common], help="derive a named key")
     add = key.add_mutually_exclusive_group(required=True).add_argument
     add("--policy", dest="constraint", type=policy_argument, metavar="ID", help="the policy's id")
@@ -420,6 +446,8 @@ def main() -> int:
         elif args.command == "transit":
             value = read_input(args.file)
             result = open_transit(cluster, args.policy, args.name, value, args.context, args.associated_data)
+        elif args.command == "age":
+            result = open_age(cluster, *args.address, args.last_counter, read_input(args.file))
         else:
             result = named_key(cluster, args)
         if args.out:

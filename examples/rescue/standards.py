@@ -9,8 +9,10 @@ import hashlib
 import hmac
 import io
 import re
+from contextlib import suppress
 from typing import Any
 
+from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import x25519
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
@@ -261,22 +263,55 @@ def age_parse_identity(text: str) -> XWing:
     return XWing(key)
 
 
+class AgeFile:
+    """A binary age file. Methods raise ValueError or InvalidTag if it is malformed or damaged."""
+
+    def __init__(self, binary: bytes) -> None:
+        stanza = rb"-> ([ -~]+)\n((?:[A-Za-z0-9+/]{64}\n)*[A-Za-z0-9+/]{0,63})\n"
+        found = re.match(rb"(?P<header>age-encryption\.org/v1\n(?:%s)+---) (?P<mac>\S{43})\n" % stanza, binary)
+        if not found:
+            raise ValueError("not a binary age file")
+        self.header, self.mac = found["header"], age_base64(found["mac"])
+        self.stanzas = [(line.split(), age_base64(body)) for line, body in re.findall(stanza, self.header)]
+        self.payload = memoryview(binary)[found.end() :]
+
+    def recipients(self, kind: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the argument and the body of each stanza of one kind."""
+        return [(age_base64(words[1]), body) for words, body in self.stanzas if len(words) == 2 and words[0] == kind]
+
+    def unwrap_x25519(self, scalar: bytes) -> bytes | None:
+        """Return the file key, or None if the file is for other identities."""
+        private = x25519.X25519PrivateKey.from_private_bytes(scalar)
+        public = private.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
+        for share, body in self.recipients(b"X25519"):
+            shared = private.exchange(x25519.X25519PublicKey.from_public_bytes(share))
+            key = age_hkdf(shared, share + public, b"age-encryption.org/v1/X25519")
+            with suppress(InvalidTag):
+                return ChaCha20Poly1305(key).decrypt(bytes(12), body, None)
+        return None
+
+    def open(self, file_key: bytes) -> bytes:
+        if hmac.digest(age_hkdf(file_key, b"", b"header"), self.header, "sha256") != self.mac:
+            raise ValueError("the age header is damaged")
+        cipher = ChaCha20Poly1305(age_hkdf(file_key, bytes(self.payload[:16]), b"payload"))
+        body, size = self.payload[16:], 65536 + 16
+        chunks = []
+        for number, start in enumerate(range(0, len(body) or 1, size)):
+            nonce = number.to_bytes(11) + bytes([start + size >= len(body)])
+            chunks.append(cipher.decrypt(nonce, bytes(body[start : start + size]), None))
+        return b"".join(chunks)
+
+
+def age_base64(text: bytes) -> bytes:
+    return base64.b64decode(text + b"==")
+
+
+def age_hkdf(key: bytes, salt: bytes, info: bytes) -> bytes:
+    return HKDFExpand(hashes.SHA256(), 32, info).derive(hmac.digest(salt, key, "sha256"))
+
+
 def age_decrypt(identity: XWing, armored: bytes) -> bytes:
-    """Decrypt a file of one recipient and one chunk, or raise ValueError or InvalidTag."""
-
-    def hkdf(salt: bytes, info: bytes) -> bytes:
-        prk = hmac.digest(salt, file_key, "sha256")
-        return HKDFExpand(hashes.SHA256(), 32, info).derive(prk)
-
-    layout = rb"(age-encryption\.org/v1\n-> mlkem768x25519 (\S+)\n(\S+)\n---) (\S+)\n(.{16})(.*)"
-    binary = base64.b64decode(b"".join(armored.strip().splitlines()[1:-1]))
-    found = re.fullmatch(layout, binary, re.DOTALL)
-    if not found:
-        raise ValueError("not an age file for one post-quantum recipient")
-    enc, body, mac = (base64.b64decode(found[i] + b"==") for i in (2, 3, 4))
-    info = b"age-encryption.org/mlkem768x25519"
-    file_key = identity.open(CHACHA20_POLY1305, info, enc + body)
-    if hmac.digest(hkdf(b"", b"header"), found[1], "sha256") != mac:
-        raise ValueError("the age header is damaged")
-    cipher = ChaCha20Poly1305(hkdf(found[5], b"payload"))
-    return cipher.decrypt(bytes(11) + b"\x01", found[6], None)
+    """Decrypt a file of one post-quantum recipient, or raise ValueError or InvalidTag."""
+    file = AgeFile(base64.b64decode(b"".join(armored.strip().splitlines()[1:-1])))
+    [(enc, body)] = file.recipients(b"mlkem768x25519")
+    return file.open(identity.open(CHACHA20_POLY1305, b"age-encryption.org/mlkem768x25519", enc + body))

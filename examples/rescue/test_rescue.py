@@ -179,6 +179,17 @@ class CommandLine(unittest.TestCase):
             out = self.succeeds(*args, *SHARES, stdin=v["value"].encode() + b"\n")
             self.assertEqual(out.decode(), v["plaintext"])
 
+    def test_age_file(self) -> None:
+        """The program age has made the file from `seq 15000`, for a stranger and for version 3 of the pair."""
+        file = (HERE / "testdata/inbox.age").read_bytes()
+        args = ("age", "-", *SHARES, "--address", f"POLICY:{EXPECTED['policy']}/orders/inbox")
+        self.assertEqual(self.succeeds(*args, stdin=file), b"".join(b"%d\n" % n for n in range(1, 15001)))
+        self.fails("no key version up to 2", *args, "--last-counter", "2", stdin=file)
+        self.fails("write POLICY:", *args, "--address", "inbox", stdin=file)
+        added = file.replace(b"\n--- ", b"\n-> other\n\n--- ", 1)
+        for bad in (b"", file[:100], file[:-1], file + b"x", added, file[: file.index(b"\n--- ") + 65]):
+            self.fails("damaged", *args, stdin=bad)
+
     def test_recorded_keys(self) -> None:
         self.assertTrue(EXPECTED["keys"])
         for v in EXPECTED["keys"]:
