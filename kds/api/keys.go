@@ -57,6 +57,8 @@ type KeyRequest struct {
 	// policy's counter, which changes with each rotation. Store the reply's version with your data, and ask with that afterwards.
 	// Without Newest, package client refuses such a request. The field is not sent.
 	Newest bool `json:"-"`
+	// Nonce has no effect here. It exists so that programs can convert a KeyRequest to a PublicKeyRequest.
+	Nonce ID `json:"nonce,omitzero" since:"21,hint"`
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -132,6 +134,9 @@ type PublicKeyRequest struct {
 	Held       bool    `json:"held,omitempty" since:"13,hint"` // has no effect; it exists so that programs can convert a KeyRequest to this type
 	Root       ID      `json:"root,omitzero" since:"15,hint"`  // see KeyRequest
 	Newest     bool    `json:"-"`                              // see KeyRequest
+	// Nonce is a random value, with which a sender asks whether the key is the newest. The node signs it together with the newest
+	// counter. It refuses while a recovery may have lost a rotation of the policy. Nodes before revision 21 ignore this field.
+	Nonce ID `json:"nonce,omitzero" since:"21,hint"`
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -152,6 +157,10 @@ type PublicKeyReply struct {
 	PolicyHash ID      `json:"policy_hash"` // see PolicyHash
 	Mutable    bool    `json:"mutable"`     // whether approvers can widen the policy; always false for an inline constraint
 	Signature  []byte  `json:"signature"`
+	// Nonce and NewestCounter are set if the request had a nonce. NewestCounter was the constraint's newest key version after the
+	// node had received that nonce. A build that was revoked before a rotation may know the private keys of lower counters.
+	Nonce         ID     `json:"nonce,omitzero" since:"21"`
+	NewestCounter uint64 `json:"newest_counter,omitempty" since:"21"`
 }
 
 // PolicyHash returns the hash of an inline constraint, which is signed in a PublicKeyReply. It is SHA-256 over the CBOR array
@@ -164,7 +173,8 @@ func PolicyHash(canonical string) (ID, error) {
 	return sha256.Sum256(raw), nil
 }
 
-// signedMessage returns a CBOR array. The array has one more element if the version has a generation id.
+// signedMessage returns a CBOR array. The array has one more element if the version has a generation id, and two more
+// if the request had a nonce.
 func (r *PublicKeyReply) signedMessage() ([]byte, error) {
 	fields := []any{
 		"claviger/public-key/v1", [32]byte(r.ClusterID), r.Epoch, r.Realm, r.Constraint, [32]byte(r.PolicyHash), r.Mutable,
@@ -172,6 +182,9 @@ func (r *PublicKeyReply) signedMessage() ([]byte, error) {
 	}
 	if id := r.Version.GenerationID; !id.IsZero() {
 		fields = append(fields, [32]byte(id))
+	}
+	if !r.Nonce.IsZero() || r.NewestCounter != 0 {
+		fields = append(fields, [32]byte(r.Nonce), r.NewestCounter)
 	}
 	return MarshalCanonical(fields)
 }

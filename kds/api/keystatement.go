@@ -14,8 +14,8 @@ type KeyStatement struct {
 }
 
 // Verify returns the public key if the cluster with the given id has signed it, and if it is exactly the key that req describes.
-// The constraint in req must be canonical. A zero field in req.Version matches any value. The statement may be outdated, so
-// callers should set the generation that they expect.
+// The constraint in req must be canonical. A zero field in req.Version matches any value. With a random req.Nonce, the
+// statement must answer that nonce, and have the newest key version. Without it, the statement may be of any age.
 func (s *KeyStatement) Verify(clusterID ID, req PublicKeyRequest) ([]byte, error) {
 	id, err := ClusterID(s.Manifest, s.IdentityKey)
 	if err != nil {
@@ -35,6 +35,15 @@ func (s *KeyStatement) Verify(clusterID ID, req PublicKeyRequest) ([]byte, error
 	}
 	if strings.HasSuffix(k.Realm, "-debug") {
 		return nil, fmt.Errorf("%w: the key is for debug enclaves, whose host can read it", ErrSignature)
+	}
+	if req.Nonce.IsZero() {
+		return k.PublicKey, nil
+	}
+	if k.Nonce != req.Nonce {
+		return nil, fmt.Errorf("%w: the statement answers another request, so it may be outdated", ErrSignature)
+	}
+	if k.Version.Counter != k.NewestCounter {
+		return nil, fmt.Errorf("%w: the statement has key version %d, but the newest is %d", ErrSignature, k.Version.Counter, k.NewestCounter)
 	}
 	return k.PublicKey, nil
 }

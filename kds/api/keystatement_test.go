@@ -2,8 +2,48 @@ package api
 
 import (
 	"encoding/json"
+	"errors"
 	"testing"
 )
+
+// With a nonce, a statement must be the answer to that nonce, and have the newest version.
+func TestKeyStatementWithANonce(t *testing.T) {
+	t.Parallel()
+	s := newSigner(1)
+	manifest, manifestErr := testManifest().Marshal()
+	id, idErr := ClusterID(manifest, s.Public())
+	policy, policyErr := PolicyHash("POLICY:1")
+	if err := errors.Join(manifestErr, idErr, policyErr); err != nil {
+		t.Fatal(err)
+	}
+	asked := PublicKeyRequest{Constraint: "POLICY:1", Nonce: ID{7}}
+	for name, c := range map[string]struct {
+		signedNonce, shownNonce   ID
+		signedNewest, shownNewest uint64
+		ok                        bool
+	}{
+		"the answer":               {ID{7}, ID{7}, 1, 1, true},
+		"no nonce":                 {},
+		"an earlier answer":        {ID{6}, ID{6}, 1, 1, false},
+		"a replaced nonce":         {ID{6}, ID{7}, 1, 1, false},
+		"an added nonce":           {ID{}, ID{7}, 0, 1, false},
+		"an older version":         {ID{7}, ID{7}, 2, 2, false},
+		"a lowered newest counter": {ID{7}, ID{7}, 2, 1, false},
+	} {
+		k := PublicKeyReply{
+			Constraint: asked.Constraint, Version: Version{Generation: 1, Counter: 1}, ClusterID: id, PolicyHash: policy,
+			Nonce: c.signedNonce, NewestCounter: c.signedNewest,
+		}
+		if err := k.Sign(s); err != nil {
+			t.Fatal(err)
+		}
+		k.Nonce, k.NewestCounter = c.shownNonce, c.shownNewest
+		statement := KeyStatement{Manifest: manifest, IdentityKey: s.Public(), Key: k}
+		if _, err := statement.Verify(id, asked); (err == nil) != c.ok {
+			t.Errorf("%s: got %v, want success: %t", name, err, c.ok)
+		}
+	}
+}
 
 // A key statement yields a key only if the pinned cluster signed it for exactly the requested key.
 func TestKeyStatement(t *testing.T) {

@@ -35,6 +35,7 @@ import (
 //	19 Cluster.LeaveOnStop
 //	20 closed policies, CodeClosed, the statement "reopen", Cluster.Losses, and SecretInfo.Epoch
 //	21 the lists of repairs, excused keys, the report of exceptions, AuditRequest.Since, and HoldRequest.Key
+//	   (also the nonce of a public key)
 func KnownRevision() uint64 { return 21 }
 
 // The two sides name their revisions in these headers, in decimal digits. A missing header means 1.
