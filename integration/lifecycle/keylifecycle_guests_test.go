@@ -366,6 +366,9 @@ func (u inboxDriver) encryptEntries(first int, texts []string, version ...string
 	if _, flags, unpinned := strings.Cut(fmt.Sprint(err), "would get now, add "); unpinned && version == nil {
 		return u.encryptEntries(first, texts, strings.Fields(flags)[:4]...)
 	}
+	if _, flags, rotated := strings.Cut(fmt.Sprint(err), "for the newest, or "); rotated && version == nil {
+		return u.encryptEntries(first, texts, strings.Fields(flags)[:2]...) // the pinned version
+	}
 	if err != nil {
 		return err
 	}

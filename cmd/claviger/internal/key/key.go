@@ -4,6 +4,7 @@ package key
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -196,9 +197,10 @@ func keyPublicCommand(s *cli.Streams) *cobra.Command {
 exist yet, so you can encrypt data for it in advance. The command verifies the cluster's signature on the response.
 --age prints an age recipient.
 
-By default you get the version to which programs have pinned this name, even after a rotation or recovery. Without a pin, and for
-transit/NAME, the command asks you to name the version as soon as there are several. For a key from App.Key, pass --app.
-For a program with version=N, pass --key-version N. A note on standard error says if a newer version exists.`,
+By default you get the version to which programs have pinned this name, but only while that is the newest: a build that was revoked
+before a rotation may know the earlier ones. Otherwise the command asks you to name the version as soon as there are several.
+For a key from App.Key, pass --app. For a program with version=N, pass --key-version N. A note on standard error says if a newer
+version exists.`,
 		Example: `  claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -223,6 +225,9 @@ For a program with version=N, pass --key-version N. A note on standard error say
 				req.Version.Generation = cmp.Or(req.Version.Generation, api.FirstGeneration)
 			}
 			req.Newest = asksForNewest(cmd, key.PublicRequest().Version)
+			if req.Version.Counter == 0 {
+				_, _ = rand.Read(req.Nonce[:]) // never fails; the cluster then refuses if it may have lost a rotation
+			}
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
 				var note string
 				switch {

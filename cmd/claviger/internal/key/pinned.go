@@ -19,6 +19,7 @@ const transitPrefix = "transit/"
 // A version consists of a root generation and a counter. A name is pinned once the cluster has recorded which version its
 // programs use. If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
 // Without a counter or a pin, it refuses any version but the first, because the same command has once printed that one.
+// It also refuses a pinned version that is not the newest.
 func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
 	ofTransit := !forApp && strings.HasPrefix(req.Name, transitPrefix)
@@ -47,6 +48,9 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		}
 	case versions.Pinned.Counter > 0:
 		v = versions.Pinned
+		if v.Counter < versions.Live.Counter {
+			return api.Version{}, "", pinnedToOlderVersion(req.Name, v.Counter, versions.Live.Counter)
+		}
 	default:
 		v, note, err = versionOfUnusedName(req.Name, &versions, governed, forApp)
 		if err != nil {
@@ -61,6 +65,12 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", workloadkeys.VersionText(v))
 	}
 	return v, note, nil
+}
+
+// pinnedToOlderVersion refuses to choose between the version that programs use and the one that no revoked build knows.
+func pinnedToOlderVersion(name string, pinned, newest uint64) error {
+	return cli.Usagef("the key %s is pinned to version %d, but the keys were rotated, so a revoked build may know its private key. "+
+		"Add --key-version %d for the newest, or --key-version %d for the pinned one", name, pinned, newest, pinned)
 }
 
 // transitVersion returns the version that the agent requests for a counter. It always uses the counter's own root.

@@ -166,6 +166,8 @@ type inbox struct{ runProgram }
 
 var advisedVersion = regexp.MustCompile(`--generation \d+ --key-version \d+`)
 
+var advisedPin = regexp.MustCompile(`--key-version (\d+) for the pinned one`)
+
 func newInbox(wl *workload) program { return inbox{runProgram{baseProgram{wl}}} }
 
 func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
@@ -185,6 +187,9 @@ func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
 	recipient, err := i.wl.w.runClaviger(args...)
 	if flags := advisedVersion.FindString(fmt.Sprint(err)); flags != "" && errorMentions(err, errors.New("no program has pinned")) { // after a loss
 		recipient, err = i.wl.w.runClaviger(append(args, strings.Fields(flags)...)...)
+	}
+	if pinned := advisedPin.FindStringSubmatch(fmt.Sprint(err)); pinned != nil { // after a rotation
+		recipient, err = i.wl.w.runClaviger(append(args, "--key-version", pinned[1])...)
 	}
 	if err != nil {
 		return err
