@@ -1,14 +1,21 @@
-import java.net.URI;
-import java.net.http.*;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.UnixDomainSocketAddress;
+import java.nio.channels.*;
 import java.nio.file.*;
 
+// Java's HttpClient cannot use a Unix socket. With HTTP/1.0, the response simply ends with the connection.
 class Call {
     public static void main(String[] args) throws Exception {
-        var request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:7410/call/list"))
-            .header("Claviger-Token", Files.readString(Path.of("passwords/proxy.token")))
-            .POST(HttpRequest.BodyPublishers.ofString("[\"my long token\"]")).build();
-        var response = HttpClient.newHttpClient().send(request, HttpResponse.BodyHandlers.ofString());
-        if (response.statusCode() != 200) throw new RuntimeException(response.body());
-        System.out.print(response.body());
+        var arguments = "[\"my long token\"]";
+        var request = "POST /call/list HTTP/1.0\r\n"
+            + "Claviger-Token: " + Files.readString(Path.of("passwords/proxy.token")) + "\r\n"
+            + "Content-Length: " + arguments.getBytes(UTF_8).length + "\r\n\r\n" + arguments;
+        try (var proxy = SocketChannel.open(UnixDomainSocketAddress.of("passwords/proxy.sock"))) {
+            Channels.newOutputStream(proxy).write(request.getBytes(UTF_8));
+            var response = new String(Channels.newInputStream(proxy).readAllBytes(), UTF_8).split("\r\n\r\n", 2);
+            if (!response[0].startsWith("HTTP/1.0 200")) throw new RuntimeException(response[1]);
+            System.out.print(response[1]);
+        }
     }
 }

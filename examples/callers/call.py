@@ -1,4 +1,5 @@
 import json
+import socket
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -6,7 +7,9 @@ from typing import Any
 
 def call(function: str, *args: object) -> Any:
     token = Path("passwords/proxy.token").read_text()
-    proxy = HTTPConnection("127.0.0.1:7410")
+    proxy = HTTPConnection("localhost")
+    proxy.sock = socket.socket(socket.AF_UNIX)
+    proxy.sock.connect("passwords/proxy.sock")
     proxy.request("POST", f"/call/{function}", json.dumps(args), {"Claviger-Token": token})
     with proxy.getresponse() as response:
         answer = json.load(response)

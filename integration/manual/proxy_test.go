@@ -20,7 +20,6 @@ import (
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/integration/internal/testcluster"
-	"github.com/claviger/claviger/integration/internal/texttest"
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -46,23 +45,23 @@ func startDevBesideCheckout(t *testing.T) (dir, host string, run func(script str
 	}
 }
 
-// TestProxyPage calls through the proxy with curl, Python and Java, as docs/how-to/proxy.md says, but on another port.
+// TestProxyPage calls through the proxy with curl, Python and Java, as docs/how-to/proxy.md says.
 func TestProxyPage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	shelltest.NeedPrograms(t, "curl", "python3", "java")
 	dir, _, run := startDevBesideCheckout(t)
-	page, listen := repo.ReadFile(t, "docs/how-to/proxy.md"), harness.Address(t)
+	page := repo.ReadFile(t, "docs/how-to/proxy.md")
 	for _, name := range []string{"call.py", "Call.java"} {
 		code := repo.ReadFile(t, "examples/callers/"+name)
 		if !strings.Contains(page, "](../../examples/callers/"+name+")") {
 			t.Errorf("the page does not link to %s", name)
 		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(texttest.ReplaceOnce(t, code, "127.0.0.1:7410", listen)), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(code), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	script := texttest.ReplaceOnce(t, markdowntest.Script(page), "127.0.0.1:7410", listen, "claviger fn proxy", "claviger fn proxy --listen "+listen)
+	script := markdowntest.Script(page)
 	out := run(strings.ReplaceAll(script, "../claviger/examples/callers/", "") + "wait $proxy\n[ ! -e passwords/proxy.token ]\n")
 	if want := `"outcome":"happened"}` + "\nhunter2\n" + `{"value":["example.org"],"outcome":"happened"}` + "\n"; !strings.HasSuffix(out, want) {
 		t.Errorf("want the output to end with %q, got:\n%s", want, out)

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
+	"runtime"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -21,7 +22,20 @@ import (
 	"github.com/claviger/claviger/internal/logqueue"
 )
 
-const proxyTokenFile = "proxy.token"
+const (
+	proxyTokenFile      = "proxy.token"
+	proxySocket         = "proxy.sock"
+	windowsProxyAddress = "127.0.0.1:7410"
+)
+
+// defaultProxyAddress prefers a Unix socket, because another user can take the port of a killed proxy, and receive its calls. On
+// Windows, few HTTP libraries can use such a socket.
+func defaultProxyAddress(dir string) string {
+	if runtime.GOOS == "windows" {
+		return windowsProxyAddress
+	}
+	return "unix:" + filepath.Join(dir, proxySocket)
+}
 
 func fnProxyCommand(s *cli.Streams) *cobra.Command {
 	p := &proxiedProject{s: s}
@@ -37,14 +51,14 @@ header Claviger-Token with the content of the token file, which is new after eac
 The header Claviger-Outcome reports whether the call ran. A response with Claviger-Error does not come from the project.
 --timeout limits each call. See docs/how-to/proxy.md.`,
 		Example: `  claviger fn proxy --dir passwords
-  claviger fn proxy --dir notes --worker --listen unix:notes/proxy.sock`,
+  claviger fn proxy --dir notes --worker --listen 127.0.0.1:7410`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := p.open(cmd.Context(), keyFile); err != nil {
 				return err
 			}
 			tokenFile = cmp.Or(tokenFile, filepath.Join(p.f.dir, proxyTokenFile))
-			l, err := loopback.Listen("proxy", listen, tokenFile)
+			l, err := loopback.Listen("proxy", cmp.Or(listen, defaultProxyAddress(p.f.dir)), tokenFile)
 			if err != nil {
 				return err
 			}
@@ -67,7 +81,8 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 	}
 	p.f.registerFlags(s, cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&listen, "listen", "127.0.0.1:7410", "loopback `address`, or unix:PATH")
+	flags.StringVar(&listen, "listen", "",
+		"unix:PATH, or a loopback `address`; default the socket "+proxySocket+" in the project's directory, on Windows "+windowsProxyAddress)
 	flags.StringVar(&tokenFile, "token-file", "", "write the callers' token into this `file`; default "+proxyTokenFile+" in the project's directory")
 	flags.BoolVar(&worker, "worker", false, "the project is a worker: pass every request on to it")
 	flags.BoolVar(&p.logs, "logs", false, "print the log of each successful call to standard error; it may hold secrets")
