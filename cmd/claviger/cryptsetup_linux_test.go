@@ -14,11 +14,18 @@ import (
 	"syscall"
 
 	"golang.org/x/crypto/xts"
+
+	"github.com/claviger/claviger/cmd/internal/guest"
 )
 
 // A kernel without a device mapper cannot open an encrypted disk, so the tests use a stand-in for cryptsetup. It calls the real program
-// for headers and keys. It implements 'open' by decrypting the data into the file NAME.mapped, and 'close' by encrypting that file again.
+// for headers and keys. It implements 'open' by decrypting the data into the file mapper/NAME, and 'close' by encrypting that file again.
 // With a device mapper, it only executes the real program.
+
+// standInDir takes the place of /dev/mapper, in the directory where the command runs.
+const standInDir = "mapper"
+
+func standInPath(name string) string { return filepath.Join(standInDir, name) }
 
 // standIn is the state that 'open' saves for 'close'.
 type standIn struct {
@@ -83,7 +90,7 @@ func cryptsetupStandIn() {
 func openWithoutKernel(real string, args []string) error {
 	flag := func(name string) string { return args[slices.Index(args, name)+1] }
 	s, name := standIn{Device: args[len(args)-2]}, args[len(args)-1]
-	if _, err := os.Stat(name + ".mapped"); err == nil {
+	if _, err := os.Stat(standInPath(name)); err == nil {
 		return errors.New("the name is in use")
 	}
 	key := name + ".volume-key"
@@ -119,7 +126,7 @@ func openWithoutKernel(real string, args []string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(name+".mapped", raw[diskHeader:], 0o600), os.WriteFile(name+".stand-in", state, 0o600))
+	return errors.Join(os.MkdirAll(standInDir, 0o700), os.WriteFile(standInPath(name), raw[diskHeader:], 0o600), os.WriteFile(name+".stand-in", state, 0o600))
 }
 
 // diskHeader is where the data of a disk begin.
@@ -134,7 +141,7 @@ func closeWithoutKernel(name string) error {
 	if err := json.Unmarshal(state, &s); err != nil {
 		return err
 	}
-	data, err := os.ReadFile(name + ".mapped")
+	data, err := os.ReadFile(standInPath(name))
 	if err != nil {
 		return err
 	}
@@ -146,7 +153,7 @@ func closeWithoutKernel(name string) error {
 		return err
 	}
 	_, err = f.WriteAt(data, diskHeader)
-	return errors.Join(err, f.Close(), os.Remove(name+".mapped"), os.Remove(name+".stand-in"))
+	return errors.Join(err, f.Close(), os.Remove(standInPath(name)), os.Remove(name+".stand-in"))
 }
 
 // transformSectors changes every sector in place, as dm-crypt does with aes-xts-plain64: sectors are counted in units of 512 bytes.
@@ -166,7 +173,7 @@ func mappedPath(dir, name string) string {
 	if hasDeviceMapper() {
 		return "/dev/mapper/" + name
 	}
-	return filepath.Join(dir, name+".mapped")
+	return filepath.Join(dir, standInPath(name))
 }
 
 // withoutDisks says why nothing can be tested with disks here, if that is so.
@@ -187,4 +194,7 @@ func howDisksOpen() string {
 
 func addCommands(commands map[string]func()) {
 	commands["cryptsetup"], commands["on-fake"] = cryptsetupStandIn, onFake
+	if !hasDeviceMapper() {
+		guest.MapperDir = standInDir
+	}
 }

@@ -116,7 +116,7 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 }
 
 // TestGuest follows the encrypted disk of a simulated TDX guest through its first start, a move to another machine, an update and a key
-// rotation. The host tries another image, and a rollback of the header. The expected transcript is testdata/guest.txt.
+// rotation. The host tries another image, and the earlier disk. The expected transcript is testdata/guest.txt.
 func TestGuest(t *testing.T) {
 	s := newGuestSite(t)
 	if why := withoutDisks(); why != "" {
@@ -124,9 +124,10 @@ func TestGuest(t *testing.T) {
 	}
 	t.Log(howDisksOpen())
 	on, bound, allow := s.clusterFlags, s.constraint, s.allowImage
+	file := "disk.img"
 	disk := func(code int, machine, version, command string, more ...string) string {
 		t.Helper()
-		args := append([]string{"disk", command, "disk.img", guestDisk}, more...)
+		args := append([]string{"disk", command, file, guestDisk}, more...)
 		return s.runRecorded(code, append(append(args, "--policy", bound, "--machine", machine, "--image", "orders", "--image-version", version), on...)...)
 	}
 	closeDisk := func() { t.Helper(); s.runRecorded(0, "disk", "close", guestDisk) }
@@ -141,7 +142,7 @@ func TestGuest(t *testing.T) {
 	if err := os.WriteFile(s.pathOf("disk.img"), make([]byte, 24<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	disk(0, "m1", "1", "open", "--format-if-empty")
+	disk(0, "m1", "1", "open", "--format-if-empty", "--no-integrity-unsafe")
 	data := []byte("4 apples, 2 pears")
 	s.writeToDisk(data)
 	closeDisk()
@@ -165,32 +166,21 @@ func TestGuest(t *testing.T) {
 	closeDisk()
 	disk(1, "m1", "1", "open")
 
-	s.recordComment("The key is rotated, and the disk follows. The host keeps a copy of the old header.")
-	before, err := os.ReadFile(s.pathOf("disk.img"))
-	if err != nil {
+	s.recordComment("The key is rotated, and the guest copies its disk to a new one. The host keeps the earlier disk.")
+	s.runAsApprover(0, "key", "rotate", "acme/orders")
+	s.recordCommand("truncate -s 24M new.img")
+	if err := os.WriteFile(s.pathOf("new.img"), make([]byte, 24<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.runRecorded(0, append([]string{"key", "rotate", "acme/orders", "--key", "erin"}, on...)...)
-	retire := append([]string{"key", "retire", "acme/orders", "--key-version", "1", "--key", "erin"}, on...)
-	if out := s.runRecorded(1, retire...); !strings.Contains(out, "disk:disk/"+guestDisk) {
-		t.Errorf("the refusal does not name the disk: %s", out)
+	file = "new.img"
+	disk(0, "m2", "2", "format", "--previous", "disk.img", "--no-integrity-unsafe")
+	if out := s.runAsApprover(0, "key", "disable", "acme/orders", "--key-version", "1"); !strings.Contains(out, "STOPS disk:disk/"+guestDisk) {
+		t.Errorf("the command does not name the earlier disk: %s", out)
 	}
-	disk(0, "m2", "2", "rekey")
-	disk(0, "m2", "2", "test")
-	s.runRecorded(0, append([]string{"key", "disable", "acme/orders", "--key-version", "1", "--key", "erin"}, on...)...)
-	s.runRecorded(0, append(retire, "--lose-data-unsafe")...)
-	s.recordComment("The host rolls the header back, but its key is no longer released.")
-	after, err := os.ReadFile(s.pathOf("disk.img"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(s.pathOf("disk.img"), before, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	disk(1, "m2", "2", "open")
-	if err := os.WriteFile(s.pathOf("disk.img"), after, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	s.recordComment("The host attaches the earlier disk, but its key is no longer released.")
+	file = "disk.img"
+	disk(1, "m2", "2", "open", "--timeout", "1m")
+	file = "new.img"
 	disk(0, "m2", "2", "open")
 	s.wantOnDisk(data)
 	closeDisk()

@@ -43,7 +43,7 @@ func (s *copySite) sectorSizeOf(disk string) (size int) {
 func (s *copySite) formatAsEarlierRelease(disk string) {
 	cfg := s.cluster.Guest("earlier", "1h")
 	s.guest.policy, s.guest.tee = cfg.Policy, s.launch("earlier")
-	key, r, err := cfg.Client.Key(s.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "disk/data", Purpose: diskPurpose, Version: api.Version{Generation: 1}})
+	key, r, err := cfg.Client.Key(s.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "disk/data", Purpose: diskPurpose, Version: api.Version{Generation: 1, Counter: 1}})
 	must(0, err)(s.T)
 	binding := luks.Binding{ClusterID: r.ClusterID, Constraint: r.Constraint, Name: r.Name, Purpose: r.Purpose, Version: r.Version}
 	h := must(luks.Format(s.Context(), disk, binding, key, luks.Layout{SectorSize: 512}))(s.T)
