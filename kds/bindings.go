@@ -37,5 +37,6 @@ func (s *Service) findTeam(ctx context.Context, name string) (api.TeamUse, error
 		return api.TeamUse{}, api.NewProblem(api.CodeNotFound,
 			fmt.Sprintf("this cluster has no team %.40q; the operators make one with 'claviger cluster team'", name))
 	}
+	use.DNSNames, use.DNSLocked = s.machine.DNSNames(name)
 	return use, nil
 }

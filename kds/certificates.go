@@ -153,6 +153,16 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 		}}}
 	}
 
+	if withheld := g.condition.policy.WithheldNames(); len(withheld) > 0 {
+		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{
+			Clause: "certificates.dns",
+			Want:   "names that belong to this policy",
+			Got:    strings.Join(withheld, " "),
+			Hint: "a repair has added these names; if no other policy lists them, " +
+				"the operators grant them with 'claviger cluster rights " + team + " --unlock-names'",
+		}}}
+	}
+
 	lifetime, err := settings.Life()
 	if err != nil {
 		return authority.Leaf{}, err

@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -42,6 +43,11 @@ func (t *TeamRights) Check() error {
 		}
 	}
 	return nil
+}
+
+// Equal reports whether two statements give the same rights to the same team.
+func (t *TeamRights) Equal(other TeamRights) bool {
+	return t.Name == other.Name && t.SecretQuota == other.SecretQuota && slices.Equal(t.Domains, other.Domains)
 }
 
 // MayUse reports whether the team's certificates may contain this DNS name. The name may be a wildcard.
@@ -89,4 +95,7 @@ type TeamUse struct {
 	Policies *uint64  `json:"policies,omitempty" since:"17"`
 	Created  uint64   `json:"created,omitempty" since:"17"` // the policies that count against the limit
 	Members  []string `json:"members,omitempty" since:"17"` // public SSH keys as in a .pub file, without comments
+
+	DNSNames  []DNSClaim `json:"dns_names,omitempty" since:"21"`  // at most 800 within the team's domains, also of other teams
+	DNSLocked bool       `json:"dns_locked,omitempty" since:"21"` // after a restore, the team's policies cannot add a name
 }

@@ -1,6 +1,8 @@
 package govern
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -30,6 +32,25 @@ func (c *Certificates) Names() []string {
 		return nil
 	}
 	return c.DNS
+}
+
+// Beyond returns the names that must not belong to another policy, if c replaces the certificates of inForce. Both may be nil.
+// Any policy can have localhost, which identifies no server.
+func (c *Certificates) Beyond(inForce *Document) []string {
+	return slices.DeleteFunc(slices.Clone(c.Names()), func(name string) bool {
+		return name == "localhost" || (inForce != nil && slices.Contains(inForce.Certificates.Names(), name))
+	})
+}
+
+// ClaimedDNSNames returns the names that belong to a policy while a statement is in force. It relies on the statement's canonical
+// form, in which no other member is called dns, and is much cheaper than Parse.
+func ClaimedDNSNames(statement []byte) []string {
+	var c Certificates
+	_, list, found := bytes.Cut(statement, []byte(`"dns": `))
+	if !found || json.NewDecoder(bytes.NewReader(list)).Decode(&c.DNS) != nil {
+		return nil
+	}
+	return c.Beyond(nil)
 }
 
 // Life returns how long a certificate is valid. The receiver may be nil.

@@ -508,7 +508,7 @@ func TestOpenAPI(t *testing.T) {
 		"RegisterCountRequest": api.RegisterCountRequest{}, "RegisterCount": api.RegisterCount{},
 		"SecretRequest": api.SecretRequest{}, "SecretReply": api.SecretReply{}, "SecretInfo": api.SecretInfo{}, "SecretDraft": api.SecretDraft{}, "SecretWrite": api.SecretWrite{},
 		"SecretListRequest": api.SecretListRequest{}, "SecretList": api.SecretList{}, "CertificateRequest": api.CertificateRequest{}, "CertificateReply": api.CertificateReply{},
-		"Bundle": api.Bundle{}, "BindingsRequest": api.BindingsRequest{}, "BindingList": api.BindingList{}, "Binding": api.Binding{}, "TeamUse": api.TeamUse{},
+		"Bundle": api.Bundle{}, "BindingsRequest": api.BindingsRequest{}, "BindingList": api.BindingList{}, "Binding": api.Binding{}, "TeamUse": api.TeamUse{}, "DNSClaim": api.DNSClaim{},
 		"AuditRequest": api.AuditRequest{}, "AuditCursor": api.AuditCursor{}, "AuditPage": api.AuditPage{}, "AuditLine": api.AuditLine{},
 		"AuditGap": api.AuditGap{}, "AuditRefusals": api.AuditRefusals{}, "AuditRefusal": api.AuditRefusal{},
 	} {

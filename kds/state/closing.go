@@ -138,6 +138,7 @@ func (d *data) writeClosing(w io.Writer) (int64, error) {
 	out.write(d.closing)
 	if d.level >= LevelRepairs {
 		out.write(d.excuses)
+		out.write(d.unlockedTeams)
 	}
 	return out.flush()
 }
@@ -162,6 +163,10 @@ func (d *data) restoreClosing(src *snapshotReader) error {
 		if err := d.restoreExcuses(src); err != nil {
 			return err
 		}
+		if err := src.readValue(maxUnlockedTeamsSize, &d.unlockedTeams); err != nil {
+			return err
+		}
+		d.unlockedTeams = orNil(d.unlockedTeams)
 	}
 	return d.policies.forEach(func(p *Policy) error {
 		if max(p.reopened, p.repair.Confirmed) > d.epoch {

@@ -369,6 +369,15 @@ func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s
 	if err != nil {
 		return Governed{}, err
 	}
+	if s.Kind == govern.Change { // checked for each signature, because another policy may take a name while a proposal waits
+		withheld, err := d.claimDNSNames(p, inForce, s.Document)
+		if err != nil {
+			return Governed{}, err
+		}
+		if result.Done {
+			next.repair.WithheldNames = withheld
+		}
+	}
 
 	// Try the statement on copies of the holds and the policy, even if signatures are still missing. If the holds forbid the
 	// statement, the first approver then already sees the refusal. The copies are kept only if the statement is done.
@@ -466,6 +475,9 @@ func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) 
 	}
 	if d.level >= LevelRepairs && d.holds.lossEpoch > 0 && s.Epoch >= d.holds.lossEpoch { // it was signed after the loss
 		p.repair.Confirmed = d.epoch
+	}
+	if p.repair.WithheldNames, err = d.claimDNSNames(p, nil, s.Document); err != nil {
+		return nil, err
 	}
 	if err := d.putPolicy(p); err != nil {
 		return nil, err

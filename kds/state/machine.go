@@ -229,6 +229,7 @@ type data struct {
 	leaveOnStop       bool
 	closing           closing
 	excuses           []api.Excuse // of this epoch, oldest first
+	unlockedTeams     []string     // those that may add DNS names since the last loss
 	machineLists      api.MachineLists
 	exceptions        *api.Exceptions // see View.Exceptions
 	trails            trails

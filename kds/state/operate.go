@@ -77,7 +77,7 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, attached attachmen
 	case *api.BindingsDrop:
 		return d.dropBindings(b)
 	case *api.TeamRights:
-		return d.setRights(b)
+		return d.changeRights(b)
 	case *api.ClockLead:
 		d.authority.Lead = b.Hours
 		return nil

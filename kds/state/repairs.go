@@ -22,7 +22,8 @@ const (
 	listingOverhead = 256
 	keyIDSize       = 34
 
-	maxRepairSize  = 64 + maxRepairKeys*(listingOverhead+api.MaxRepairPart+(govern.MaxApprovers+1)*keyIDSize) // of one encoded repair
+	// maxRepairSize bounds one encoded repair. Its withheld names are all in one statement.
+	maxRepairSize  = 64 + govern.MaxStatement + maxRepairKeys*(listingOverhead+api.MaxRepairPart+(govern.MaxApprovers+1)*keyIDSize)
 	maxExcusesSize = maxExcuses * (16 << 10)
 )
 
@@ -68,6 +69,8 @@ type repair struct {
 	Confirmed uint64    // the last epoch in which its secrets, holds, certificates and tokens were confirmed
 	Writers   []api.ID  // those for whom the secrets still wait after the confirmation
 	Listings  []listing // of this epoch, at most one for each key of the document in force
+
+	WithheldNames []string // see Policy.WithheldNames
 }
 
 // listing is a key's latest entry for a policy.
@@ -79,7 +82,7 @@ type listing struct {
 }
 
 func (r *repair) size() int {
-	n := keyIDSize * len(r.Writers)
+	n := keyIDSize*len(r.Writers) + withheldNameSize*len(r.WithheldNames)
 	for _, l := range r.Listings {
 		n += listingOverhead + keyIDSize*len(l.Entry.WithoutWriters) + len(l.Part)
 	}
@@ -342,9 +345,12 @@ func (d *data) startRepairs() {
 }
 
 // recoverRepairs drops what people have signed for the epoch that has ended. After a loss, the next confirmation awaits all
-// writers again.
+// writers again, and the DNS names of all teams are locked.
 func (d *data) recoverRepairs(losesEntries bool) {
 	d.excuses = nil
+	if losesEntries {
+		d.unlockedTeams = nil
+	}
 	before := d.policies
 	_ = before.forEach(func(p *Policy) error {
 		if p.repair.size() == 0 {
@@ -438,6 +444,7 @@ func (p *Policy) restoreRepair(src *snapshotReader) error {
 		return err
 	}
 	r.Writers, r.Listings = orNil(r.Writers), orNil(r.Listings)
+	r.WithheldNames = orNil(r.WithheldNames)
 	valid := len(r.Writers) <= govern.MaxApprovers && len(r.Listings) <= maxRepairKeys && (len(r.Writers) == 0 || r.Confirmed > 0)
 	seen := map[api.ID]bool{}
 	for i := range r.Listings {

@@ -27,10 +27,10 @@ const (
 	maxStateBelowClosing = maxStateBelowAudit + maxTrailsSize
 	// maxStateBelowRepairs adds the state of LevelClosing and LevelMachines.
 	maxStateBelowRepairs = maxStateBelowClosing + maxClosingSize + api.MaxPolicies*maxUintSize + api.MaxMachineLists
-	// maxStateSize adds the excuses, the exceptions, the revoked issuers, and what a policy is not charged for its repair. It bounds the snapshot of a
-	// running cluster at this build's highest level.
+	// maxStateSize adds the excuses, the exceptions, the revoked issuers, the unlocked teams, and what a policy is not charged for its
+	// repair. It bounds the snapshot of a running cluster at this build's highest level.
 	maxStateSize = maxStateBelowRepairs + maxExcusesSize + api.MaxPolicies*2*maxUintSize + maxOriginsSize + maxExceptionsSize +
-		maxRevokedIssuersSize
+		maxRevokedIssuersSize + maxUnlockedTeamsSize
 
 	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
 	// the part of the old snapshot that has arrived.

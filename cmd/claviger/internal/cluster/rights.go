@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +22,7 @@ type rightsFlags struct {
 	statementFlags
 	quota       uint64 // KiB
 	add, remove []string
+	unlock      bool
 }
 
 func clusterRightsCommand(s *cli.Streams) *cobra.Command {
@@ -28,10 +30,14 @@ func clusterRightsCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rights TEAM", Short: "Set a team's quota for secrets and its DNS domains, as an operator",
 		Long: `Shows a team's storage quota for secrets, and the DNS domains that its certificates may use. A domain includes its
-subdomains. Each policy's approvers choose names within these domains.
+subdomains. Each policy's approvers choose names within these domains. A name belongs to one policy, and the command
+lists the owners.
 
 The flags create a statement that changes these rights; anything that you omit is unchanged. A policy that uses a
-removed domain receives no certificates until its approvers remove that name.` + howToSign,
+removed domain receives no certificates until its approvers remove that name.
+
+After a restore that has lost entries, a team gets no new DNS name, and a policy whose repair has brought a name back gets no
+certificates. When all its policies are back, check the list of names, and sign --unlock-names.` + howToSign,
 		Example: `  claviger cluster rights acme --cluster cluster.json
   claviger cluster rights acme --domain acme.example --secrets-kib 16384 --key operator.key --cluster cluster.json`,
 		Args: cobra.ExactArgs(1),
@@ -39,8 +45,12 @@ removed domain receives no certificates until its approvers remove that name.` +
 			setsQuota := cmd.Flags().Changed("secrets-kib")
 			changesDomains := len(f.add) > 0 || len(f.remove) > 0
 			hasChanges := setsQuota || changesDomains
-			if !hasChanges && f.hasSigningFlags() {
-				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain or --remove-domain")
+			if hasChanges && f.unlock {
+				return cli.Usagef("sign --unlock-names separately from other changes")
+			}
+			signs := hasChanges || f.unlock
+			if !signs && f.hasSigningFlags() {
+				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain, --remove-domain or --unlock-names")
 			}
 			var current api.TeamUse
 			err := f.cluster.WithCompliantMember(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
@@ -50,18 +60,19 @@ removed domain receives no certificates until its approvers remove that name.` +
 			if err != nil {
 				return err
 			}
-			if !hasChanges {
+			if !signs {
 				return s.Print(current, func(w io.Writer) { writeRights(w, current) })
 			}
 			next, err := f.applyChanges(current.Rights, setsQuota)
 			if err != nil {
 				return err
 			}
+			if !f.unlock && next.Equal(current.Rights) && awaitsUnlock(current) { // the nodes would take it for --unlock-names
+				s.Notice("nothing was signed, because the team already has these rights")
+				return s.Print(current, func(w io.Writer) { writeRights(w, current) })
+			}
 			return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-				return next, []string{
-					fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota/kib),
-					"its certificates may name " + clusteradmin.DomainsText(next.Domains),
-				}, nil
+				return next, f.describe(current, next), nil
 			})
 		},
 	}
@@ -69,8 +80,41 @@ removed domain receives no certificates until its approvers remove that name.` +
 	flags.Uint64Var(&f.quota, "secrets-kib", 0, fmt.Sprintf("the team's quota for secrets, in `KiB`; a new team has %d", api.DefaultSecretQuota/kib))
 	flags.StringArrayVar(&f.add, "domain", nil, "add a DNS `domain`; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove-domain", nil, "remove a DNS `domain`; may be repeated")
+	flags.BoolVar(&f.unlock, "unlock-names", false, "after a restore and its repairs, let the team have new and repaired DNS names")
 	f.register(s, flags)
 	return cmd
+}
+
+func awaitsUnlock(t api.TeamUse) bool {
+	return t.DNSLocked || slices.ContainsFunc(t.DNSNames, func(c api.DNSClaim) bool { return c.Withheld })
+}
+
+func (f *rightsFlags) describe(current api.TeamUse, next *api.TeamRights) []string {
+	says := []string{
+		fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota/kib),
+		"its certificates may name " + clusteradmin.DomainsText(next.Domains),
+	}
+	if !f.unlock {
+		return says
+	}
+	says = append(says, "UNLOCKS its DNS names: any member can then take the name of a lost policy that is not back yet")
+	for _, c := range current.DNSNames {
+		if c.Withheld {
+			says = append(says, "unless it is shared, GRANTS "+claimText(current, c))
+		}
+	}
+	return says
+}
+
+func claimText(t api.TeamUse, c api.DNSClaim) string {
+	text := c.Name + " of " + c.Policy
+	if c.Withheld {
+		text += ", WITHHELD since its repair"
+	}
+	if rival := t.Rival(c.PolicyID, c.Name); rival != nil {
+		text += ", SHARED with " + rival.Policy
+	}
+	return text
 }
 
 // applyChanges applies the flags to a team's current rights, and returns the result.
@@ -79,6 +123,7 @@ func (f *rightsFlags) applyChanges(current api.TeamRights, setsQuota bool) (*api
 		return nil, cli.Usagef("--secrets-kib %d: the cluster has a capacity of %d KiB", f.quota, api.MaxSecretQuota/kib)
 	}
 	next := current
+	next.Domains = slices.Clone(current.Domains)
 	if setsQuota {
 		next.SecretQuota = f.quota * kib
 	}
@@ -91,6 +136,12 @@ func writeRights(w io.Writer, t api.TeamUse) {
 	usedKiB := (t.Used + kib - 1) / kib // rounded up
 	table.Add("secrets", "%d of %d KiB", usedKiB, t.Rights.SecretQuota/kib)
 	table.Add("domains", "%s", clusteradmin.DomainsText(t.Rights.Domains))
+	for _, c := range t.DNSNames {
+		table.Add("name", "%s", claimText(t, c))
+	}
+	if t.DNSLocked {
+		table.Add("new names", "locked by a restore, until the operators sign --unlock-names")
+	}
 }
 
 func clusterClockLeadCommand(s *cli.Streams) *cobra.Command {
