@@ -40,7 +40,9 @@ func (f *fnFlags) withAdvice(s *cli.Streams, err error) error {
 		text = "Call with --key and the file that the project's owner gave you"
 	case errors.Is(err, client.ErrWrongRuntime):
 		text = fmt.Sprintf(
-			"If you accept the host's runtime, write it into %s and deploy again. Unless the host has migrated its projects to that policy, transfer the data with 'claviger fn move'",
+			"Do not take a runtime from the host: whoever approves its policy can read the project. Ask approvers whom you trust for the policy's name, "+
+				"and write the output of 'claviger policy show TEAM/NAME --constraint' into %s.\n"+
+				"Then deploy again. Unless the host has migrated its projects to that policy, transfer the data with 'claviger fn move'",
 			projectFile)
 	}
 	if text == "" {

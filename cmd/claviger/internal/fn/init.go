@@ -30,15 +30,17 @@ import (
 
 func fnInitCommand(s *cli.Streams) *cobra.Command {
 	p := newProject{}
+	var cluster connect.Flags
 	var typescript, worker, inGo, inRust, inPython bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Create a project from a sample password manager",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
 the key out of version control. An existing .gitignore is extended. If any of the other files exists, nothing is written.
 
-By default the project uses the simulator's runtime. For a real host, pass its policy as --runtime POLICY:<id>. With any
-other constraint, a host in a VM loses its projects' data at the provider's next firmware update.`,
-		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
+By default the project uses the simulator's runtime. For a real host, ask the approvers of its runtime for their policy, and
+pass it as --runtime TEAM/NAME, which the cluster resolves, or as POLICY:<id>. With any other constraint,
+a host in a VM loses its projects' data at the provider's next firmware update.`,
+		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime ops/functions --cluster cluster.json --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			kinds := []bool{inGo, inPython, inRust, typescript, worker}
@@ -46,11 +48,11 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 			if len(chosenKinds) > 1 {
 				return cli.Usagef("give only one of --go, --python, --rust, --typescript and --worker")
 			}
-			c, err := userinput.ParseConstraint("--runtime", p.runtime)
+			var err error
+			p.runtime, err = resolveRuntime(cmd.Context(), &cluster, p.runtime)
 			if err != nil {
 				return err
 			}
-			p.runtime = c.String()
 			if userinput.NamesFirmware(p.runtime) {
 				fmt.Fprintln(s.Err,
 					"warning: --runtime names the firmware of a VM. The provider's next update loses the project's data permanently. Use a host with 'runtime: POLICY:<id>'.")
@@ -84,7 +86,9 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 			return fnInit(s, args[0], p)
 		},
 	}
-	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
+	cluster.Register(s, cmd.Flags())
+	cmd.Flags().StringVar(&p.runtime, runtimeFlag, simworld.RuntimeImage.Constraint(),
+		"`policy` of the function runtime that may run the project: TEAM/NAME, or a constraint")
 	cmd.Flags().StringVar(&p.host, "host", fnsettings.DefaultHost, "`URL` of the function host")
 	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`scope` of the code that can read stored data: project, code or sealed")
 	cmd.Flags().StringVar(&p.owner, "owner", "",

@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/redact"
@@ -38,11 +37,10 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 			return err
 		}
 		if runtime, _ := cmd.Flags().GetString(runtimeFlag); runtime != "" {
-			c, err := userinput.ParseConstraint("--"+runtimeFlag, runtime)
+			o.project.Runtime, err = resolveRuntime(cmd.Context(), &o.cluster, runtime)
 			if err != nil {
 				return err
 			}
-			o.project.Runtime = c.String()
 		}
 		o.key, err = ReadOwner(s, cli.Below(o.dir, o.project.Owner))
 		if err != nil {
@@ -147,11 +145,9 @@ the address leads.`,
 		})
 	})
 	cmd.Flags().StringVar(&copyName, "copy", "", "delete only the copy of this `name`, which 'claviger fn move' prints")
-	cmd.Flags().String(runtimeFlag, "", "`constraint` of the host's runtime; default taken from "+projectFile)
+	cmd.Flags().String(runtimeFlag, "", "`policy` of the host's runtime: TEAM/NAME, or a constraint; default taken from "+projectFile)
 	return cmd
 }
-
-const runtimeFlag = "runtime"
 
 // deleteProject deletes the named copy of a project, or the copy that the host has if copyName is empty.
 //
