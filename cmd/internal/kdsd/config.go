@@ -105,6 +105,7 @@ type Config struct {
 	MinEpoch uint64 `yaml:"min_epoch"`
 	// MinNodePolicy is the lowest version of the node policy that the members must know. 'claviger cluster policy' shows
 	// the current version. It keeps this node from joining members that run a build which the operators have revoked.
+	// Like MinEpoch, it is the host's setting, so it does not protect workloads from this node's host.
 	MinNodePolicy uint64 `yaml:"min_node_policy"`
 	// Collateral says where collateral comes from. Not used by simulated nodes.
 	Collateral platform.Collateral `yaml:"collateral"`
