@@ -17,7 +17,6 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -192,7 +191,7 @@ func TestNoDiskIsCopiedBeforeTheRepair(t *testing.T) {
 	s.run(0, "formatted", "format", old, "data")
 	s.cluster.Lose(func() { s.sign(govern.RotateKeys, 2) })
 	unchanged := s.watch(next)
-	s.boot(1, workloadkeys.ErrUnconfirmed.Error(), next, old, "--timeout", "1m")
+	s.boot(1, "claviger repair", next, old, "--timeout", "1m")
 	unchanged()
 	s.cluster.Confirm()
 	s.sign(govern.RotateKeys, 2)
