@@ -267,6 +267,7 @@ version exists.`,
 	cmd.Flags().StringVar(&app, "app", "", "`name` of the app or program whose code gets the key with App.Key, Keys.Key or Keys.Identity")
 	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")
+	addAddressForm(s, cmd, &cluster, &asAge)
 	return cmd
 }
 
