@@ -61,10 +61,38 @@ func BenchmarkSealBesideTransit(b *testing.B) {
 	plaintext := strings.Repeat("0123", 256)
 	forTransit := `{"plaintext":"` + base64.StdEncoding.EncodeToString([]byte(plaintext)) + `"}`
 	ciphertext := regexp.MustCompile(`"ciphertext":"[^"]+"`).FindString(theirs.call(b, encrypt, forTransit))
-	operations := []struct{ name, request, body, vaultRequest, vaultBody string }{
+	compareWithVault(b, ours, theirs, []operation{
 		{"seal", seal, plaintext, encrypt, forTransit},
 		{"unseal", "POST /v1/claviger/unseal/orders", ours.call(b, seal, plaintext), "PUT /v1/transit/decrypt/cards", "{" + ciphertext + "}"},
+	})
+}
+
+// BenchmarkPairsBesideTransit compares signing and decrypting through the agent with Vault's transit keys of the types Ed25519 and
+// RSA-2048. Vault has no X25519 encryption. The message has 128 bytes, because RSA-2048 encrypts at most 190.
+//
+//	go test ./integration/benchmarks -run - -bench PairsBesideTransit -benchtime 3x -v
+func BenchmarkPairsBesideTransit(b *testing.B) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
+	ours, theirs := startAgentWith(b, "unused"), startDevVaultWith(b, "unused")
+	theirs.call(b, "PUT /v1/transit/keys/receipts", `{"type":"ed25519"}`)
+	theirs.call(b, "PUT /v1/transit/keys/inbox", `{"type":"rsa-2048"}`)
+	message := strings.Repeat("0123", 32)
+	encoded := base64.StdEncoding.EncodeToString([]byte(message))
+	file := ours.call(b, "POST /v1/claviger/encrypt/orders/inbox", message)
+	encrypted := theirs.call(b, "PUT /v1/transit/encrypt/inbox", `{"plaintext":"`+encoded+`"}`)
+	ciphertext := regexp.MustCompile(`"ciphertext":"[^"]+"`).FindString(encrypted)
+	compareWithVault(b, ours, theirs, []operation{
+		{"sign", "POST /v1/claviger/sign/orders/receipts", message, "PUT /v1/transit/sign/receipts", `{"input":"` + encoded + `"}`},
+		{"decrypt", "POST /v1/claviger/decrypt/orders/inbox", file, "PUT /v1/transit/decrypt/inbox", "{" + ciphertext + "}"},
+	})
+}
+
+// operation has a request to the agent, and its counterpart in Vault.
+type operation struct{ name, request, body, vaultRequest, vaultBody string }
+
+func compareWithVault(b *testing.B, ours, theirs vaultAPI, operations []operation) {
 	for _, clients := range []int{1, 16} {
 		b.Run(fmt.Sprint(clients), func(b *testing.B) {
 			rounds := map[string][]float64{}
