@@ -26,6 +26,7 @@ import (
 type Host struct {
 	cfg      Config
 	keys     *keyring.Ring
+	nonces   *keyring.Nonces
 	local    *site.Single // the projects in Config.Files
 	pool     *project.Pool
 	calls    *status.Calls
@@ -61,6 +62,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		bodies:  engine.NewBudget(bodyBudgetBytes),
 	}
 	source := workloadkeys.Of(cfg.Keys)
+	h.nonces = keyring.NewNonces(source)
 	h.keys, err = keyring.Open(ctx, source)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -24,7 +25,7 @@ import (
 // adversary, so TLS that terminates outside the enclave would add nothing.
 //
 //	GET  /v1/runtime                          the constraint, the public key and a session
-//	GET  /v1/runtime/key                      the key service's signed statement of that key
+//	GET  /v1/runtime/key                      the key service's signed statement of that key; with ?nonce=HEX, a new one
 //	POST /v1/projects/{project}/deployments   an encrypted deployment
 //	POST /v1/functions/{project}/{name}       an encrypted call
 //	GET  /v1/functions/{project}              an upgrade to frames for calls, which only Claviger's daemons accept
@@ -103,7 +104,24 @@ func (s server) serveKey(w http.ResponseWriter, r *http.Request) error {
 			Detail: "this function host has no signed key statement from the cluster",
 		}
 	}
+	if query := r.URL.Query(); query.Has("nonce") {
+		return s.serveNewestKey(w, r, statement, query.Get("nonce"))
+	}
 	return writeJSON(w, statement)
+}
+
+// serveNewestKey replaces the key in a statement with one that the cluster has signed after the caller chose its nonce.
+func (s server) serveNewestKey(w http.ResponseWriter, r *http.Request, statement json.RawMessage, nonce string) error {
+	var answer keyring.FreshStatement
+	if err := json.Unmarshal(statement, &answer.KeyStatement); err != nil {
+		return err
+	}
+	var err error
+	answer.Key, answer.NoncePath, err = s.host.nonces.Ask(r.Context(), nonce)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, answer)
 }
 
 func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {

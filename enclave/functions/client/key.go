@@ -23,8 +23,10 @@ type runtimeKey struct {
 
 // cachedKey holds the last result of Client.AskKey.
 type cachedKey struct {
-	fetchMu   sync.Mutex // allows one call of AskKey at a time, and guards fetchedAt
-	fetchedAt time.Time
+	fetchMu   sync.Mutex  // allows one call of AskKey at a time, and guards the next three fields
+	fetchedAt time.Time   // when the last successful call began
+	failedAt  time.Time   // when the last failed call ended
+	failure   error       // of that call
 	key       *runtimeKey // guarded by clientState.mu; nil means the key of the Target
 }
 
@@ -40,41 +42,54 @@ func (c *Client) knownKey() runtimeKey {
 	return runtimeKey{c.Target.RuntimeKey, c.Target.KeyVersion}
 }
 
-// currentKey returns the key to encrypt to. It first asks the cluster, unless it has already asked since the cutoff. If that
-// fails, it returns the last known key together with the error.
-func (c *Client) currentKey(ctx context.Context, cutoff time.Time) (_ runtimeKey, err error) {
+// currentKey returns the key to encrypt to. If the key can be rotated, the cluster must have named it as the newest within keyMaxAge,
+// and after the cutoff. The host can cause an outage, so an older key is no fallback: a revoked build may know it.
+func (c *Client) currentKey(ctx context.Context, cutoff time.Time) (runtimeKey, error) {
 	if c.AskKey != nil && supportsRotation(c.Target.Runtime) {
-		err = c.refreshKey(ctx, cutoff)
+		if err := c.refreshKey(ctx, cutoff); err != nil {
+			return runtimeKey{}, fmt.Errorf("functions: the cluster has not confirmed the runtime's newest key: %w", err)
+		}
 	}
 	state := c.sharedState()
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	return c.knownKey(), err
+	return c.knownKey(), nil
 }
 
-// refreshKey calls AskKey and caches the result, unless AskKey has already been called since the cutoff.
+// refreshKey calls AskKey and caches the result, unless the cached key is recent and from after the cutoff.
 func (c *Client) refreshKey(ctx context.Context, cutoff time.Time) error {
 	state := c.sharedState()
-	state.keyCache.fetchMu.Lock()
-	defer state.keyCache.fetchMu.Unlock()
-	if state.keyCache.fetchedAt.After(cutoff) {
+	cache := &state.keyCache
+	waitingSince := time.Now()
+	cache.fetchMu.Lock()
+	defer cache.fetchMu.Unlock()
+	// The monotonic clock stops while the machine is suspended, so the wall clock counts too.
+	age := max(time.Since(cache.fetchedAt), time.Since(cache.fetchedAt.Round(0)))
+	if age < keyMaxAge && cache.fetchedAt.After(cutoff) {
 		return nil
 	}
+	if cache.failedAt.After(waitingSince) { // callers share a failure, or each would wait for its own timeout in turn
+		return cache.failure
+	}
+
 	limited, cancel := context.WithTimeout(ctx, askKeyTimeout)
 	defer cancel()
 	began := time.Now()
 	reply, err := c.AskKey(limited)
-	// A failed attempt also counts as a fetch. The exception is an attempt that this caller has cancelled, which must not keep
-	// other callers from asking.
-	if ctx.Err() == nil {
-		state.keyCache.fetchedAt = began
-	}
 	if err != nil {
+		if ctx.Err() == nil { // one caller's cancellation must not fail the others
+			cache.failedAt = time.Now()
+			cache.failure = err
+		}
 		return err
 	}
+	if err := c.Target.CheckEpoch(reply.Epoch); err != nil {
+		return err
+	}
+	cache.fetchedAt = began
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	state.keyCache.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
+	cache.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
 	return nil
 }
 
@@ -84,8 +99,11 @@ func (c *Client) refreshKey(ctx context.Context, cutoff time.Time) error {
 // The host's refusal proves nothing, so send must encrypt the same message both times. The runtime then runs it at most once,
 // like any request that is delivered twice.
 func (c *Client) withKey(ctx context.Context, send func(key []byte) error) error {
-	key, _ := c.currentKey(ctx, time.Now().Add(-keyMaxAge)) // calls continue while the cluster is unreachable
-	err := send(key.public)
+	key, err := c.currentKey(ctx, time.Time{})
+	if err != nil {
+		return err
+	}
+	err = send(key.public)
 	p, ok := errors.AsType[*Problem](err)
 	cannotDecrypt := ok && p.Code == CodeCannotOpen
 	if !cannotDecrypt || !supportsRotation(c.Target.Runtime) {
@@ -96,10 +114,10 @@ func (c *Client) withKey(ctx context.Context, send func(key []byte) error) error
 	}
 	newest, askErr := c.currentKey(ctx, time.Now())
 	switch {
+	case askErr != nil:
+		return fmt.Errorf("%w; the runtime's key may have been retired: %v", err, askErr)
 	case !bytes.Equal(newest.public, key.public):
 		return send(newest.public)
-	case askErr != nil:
-		return fmt.Errorf("%w; the runtime's key may have been retired, and the cluster did not return the newest one: %v", err, askErr)
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -54,16 +55,20 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 	if o.Host == "" {
 		return nil, fmt.Errorf("%w: Host is missing: set it to the URL of the function host", ErrConfig)
 	}
+	began := time.Now()
 	key, err := o.fetchRuntimeKey(ctx, target.Runtime)
 	if err != nil {
 		return nil, err
+	}
+	if err := target.CheckEpoch(key.Epoch); err != nil {
+		return nil, fmt.Errorf("functions: %w", err)
 	}
 	target.RuntimeKey = key.PublicKey
 	target.KeyVersion = key.Version.Counter
 
 	c := &Client{Endpoint: o.Host, Target: target}
 	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, target.Runtime) }
-	c.sharedState().keyCache.fetchedAt = time.Now() // the key is fresh, so the first call need not ask again
+	c.sharedState().keyCache.fetchedAt = began // the key is fresh, so the first call need not ask again
 	return &Project{c}, nil
 }
 
@@ -74,7 +79,9 @@ func (o *Options) fetchRuntimeKey(ctx context.Context, runtime string) (api.Publ
 		return api.PublicKeyReply{}, err
 	}
 	defer cluster.Close()
-	key, err := cluster.PublicKey(ctx, KeyRequest(runtime))
+	request := KeyRequest(runtime)
+	_, _ = rand.Read(request.Nonce[:]) // never fails
+	key, err := cluster.PublicKey(ctx, request)
 	if err != nil {
 		return api.PublicKeyReply{}, fmt.Errorf("functions: asking the cluster for the runtime's key: %w", err)
 	}
@@ -126,6 +133,7 @@ func ParseTarget(deployment []byte) (target Target, err error) {
 		Project   string   `json:"project_id"`
 		Code      string   `json:"code_hash"`
 		Runtime   string   `json:"runtime"`
+		MinEpoch  uint64   `json:"min_epoch"`
 		Data      string   `json:"data"`
 		Continues []string `json:"continues"`
 		Arguments int64    `json:"arguments"`
@@ -149,6 +157,7 @@ func ParseTarget(deployment []byte) (target Target, err error) {
 		Project:   project,
 		Code:      code,
 		Runtime:   runtime.String(),
+		MinEpoch:  file.MinEpoch,
 		Promise:   file.Data,
 		Arguments: file.Arguments,
 		TellOwner: file.Logs == LogsOwner,

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"fmt"
 	"net/url"
 	"slices"
 
@@ -14,6 +15,9 @@ type Target struct {
 	RuntimeKey []byte
 	// KeyVersion is the counter in that statement, if it is known. Each rotation of a policy's keys adds one.
 	KeyVersion uint64
+	// MinEpoch is the lowest epoch of the cluster whose key the caller accepts. Nodes that have survived a recovery stay in an
+	// earlier epoch, and do not know of later rotations.
+	MinEpoch uint64
 	// Runtime is the runtime's canonical constraint.
 	Runtime string
 	// Project and Code identify the project, and so its owner, and the code that the caller wants to run.
@@ -39,6 +43,15 @@ type Target struct {
 	// NoFreshnessUnsafe accepts a host that keeps the project without a rollback register, and so can roll it back or reset it. It is
 	// for tests without a cluster. Registered overrides it.
 	NoFreshnessUnsafe bool
+}
+
+// CheckEpoch returns an error if the epoch in which the cluster has signed the runtime's key is below MinEpoch.
+func (t *Target) CheckEpoch(epoch uint64) error {
+	if epoch < t.MinEpoch {
+		return fmt.Errorf("the runtime's key is from epoch %d, but the deployment has min_epoch %d: "+
+			"the nodes that answer are from before a recovery, so get the current cluster file", epoch, t.MinEpoch)
+	}
+	return nil
 }
 
 // withRequirements returns m with the caller's key and requirements added.

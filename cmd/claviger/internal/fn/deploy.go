@@ -184,8 +184,8 @@ func newDeployResult(p *fnProject, target client.Target, sequence uint64, codeSi
 		Outcome: client.OutcomeHappened,
 		size:    codeSize,
 	}
-	if target.KeyVersion > 1 { // version 1 is the key before any rotation, and need not be recorded
-		d.KeyVersion = target.KeyVersion
+	if target.MinEpoch > 1 { // epoch 1 is the one before any recovery, and need not be recorded
+		d.MinEpoch = target.MinEpoch
 	}
 	if p.reread != nil && sequence == 1 { // an early release would have parsed the name differently; see checkName
 		d.Note = fmt.Sprintf("this is a new project. %s, %s", projectFile, p.reread)

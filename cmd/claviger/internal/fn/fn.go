@@ -3,6 +3,7 @@ package fn
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -68,9 +69,8 @@ type fnDeployment struct {
 	CodeHash  string `json:"code_hash"`
 	Runtime   string `json:"runtime"`
 	Sequence  uint64 `json:"sequence"`
-	// KeyVersion is the minimum version of the runtime's key that browsers accept from a host. It is set after a key
-	// rotation.
-	KeyVersion uint64 `json:"key_version,omitempty"`
+	// MinEpoch is the cluster's epoch at the deployment, unless that is the first. Callers refuse a key from an earlier one.
+	MinEpoch uint64 `json:"min_epoch,omitempty"`
 
 	// Data and Continues are set if the owner restricts which code can read the stored data. Data is as in
 	// project.yaml. Continues lists the code versions whose data this code may have taken over.
@@ -215,7 +215,9 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 			giveUp(err)
 		}
 	})
-	reply, err = c.PublicKey(ctx, client.KeyRequest(runtime))
+	request := client.KeyRequest(runtime)
+	_, _ = rand.Read(request.Nonce[:]) // never fails
+	reply, err = c.PublicKey(ctx, request)
 	if closed := context.Cause(ctx); err != nil && refusal.RepairOf(closed) == refusal.Reopening {
 		return reply, outcomeError{fmt.Errorf("nothing was sent to the function host: %w", closed), client.OutcomeNotHappened}
 	}
@@ -235,6 +237,10 @@ func (f *fnFlags) newClient(ctx context.Context, host string, to client.Target) 
 	if err != nil {
 		return nil, err
 	}
+	if err := to.CheckEpoch(key.Epoch); err != nil {
+		return nil, outcomeError{err, client.OutcomeNotHappened}
+	}
+	to.MinEpoch = key.Epoch
 	to.RuntimeKey = key.PublicKey
 	to.KeyVersion = key.Version.Counter
 
