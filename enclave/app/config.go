@@ -51,8 +51,8 @@ type Config struct {
 	// Builds with any security version share the data, unless Policy has REVOKE. There is no key rotation, no App.Secret, and no handover of
 	// data from or to another constraint. Use POLICY:<id> if you need those.
 	//
-	// Clients must verify the signer and product id, never only MRENCLAVE. A host can sign the same code with its own key. That instance cannot
-	// read your data, but the host can obtain its keys and read the messages sent to it.
+	// Clients must pin the signer and product id, and refuse the app if they pin only MRENCLAVE. A host can sign the same code with its own
+	// key. That instance cannot read your data, but the host can obtain its keys.
 	SealToSigner bool
 	// MinEpoch is the lowest epoch of the cluster that the app trusts. After a recovery of the cluster, set it to the new epoch in the next build.
 	// Otherwise a host that has kept old nodes alive can lead the app back to them. If the cluster file has a higher

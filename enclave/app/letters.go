@@ -18,6 +18,7 @@ import (
 // letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this
 // key, so its versions need no hold.
 type letterKey struct {
+	version     uint64
 	identity    *mail.Identity
 	attestation http.Handler // serves the attestation of this version's public key
 }
@@ -56,6 +57,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	if err != nil {
 		return err
 	}
+	a.letterKeys.Store(&keys)
 	mux.HandleFunc("/enclave/", func(w http.ResponseWriter, r *http.Request) {
 		if path.Base(r.URL.Path) == "attestation" {
 			keys.Newest().attestation.ServeHTTP(w, r)
@@ -63,28 +65,47 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 		}
 		host.ServeHTTP(w, r)
 	})
-	a.letterKeys.Store(&keys)
 	return nil
 }
 
-func (a *App) newLetterKey(_ context.Context, _ uint64, key secret.Key) (k letterKey, err error) {
+func (a *App) newLetterKey(_ context.Context, version uint64, key secret.Key) (k letterKey, err error) {
+	k.version = version
 	k.identity, err = mail.NewIdentity(key)
 	if err != nil {
 		return k, err
 	}
 	recipient := k.identity.Recipient()
 	source, err := attested.NewSource(attested.Config{
-		Quote:      a.TEE.Quote,
-		Collateral: a.place.Collateral,
-		KeyType:    recipient.Suite().String(),
-		PublicKey:  recipient.Bytes(),
-		Clock:      a.place.Clock,
+		Quote: func(ctx context.Context, reportData [64]byte) ([]byte, error) {
+			if err := a.letterKeys.Load().checkNewest(ctx, version); err != nil {
+				return nil, err
+			}
+			return a.TEE.Quote(ctx, reportData)
+		},
+		KeyOfSigner: a.cfg.SealToSigner,
+		KeyRotates:  workloadkeys.Rotates(a.policyKeys),
+		Collateral:  a.place.Collateral,
+		KeyType:     recipient.Suite().String(),
+		PublicKey:   recipient.Bytes(),
+		Clock:       a.place.Clock,
 	})
 	if err != nil {
 		return k, err
 	}
 	k.attestation, err = webhost.New(webhost.Config{Attestation: source, Origins: a.cfg.Origins})
 	return k, err
+}
+
+// checkNewest asks the cluster whether a version is the newest. Otherwise a host could hide a rotation from the app, which would
+// keep attesting a key that a revoked build knows.
+func (keys letterKeys) checkNewest(ctx context.Context, version uint64) error {
+	if err := keys.Refresh(ctx); err != nil {
+		return fmt.Errorf("the cluster has not confirmed the newest mail key: %w", err)
+	}
+	if newest := keys.Newest().version; newest != version {
+		return fmt.Errorf("the mail key was just rotated to version %d", newest)
+	}
+	return nil
 }
 
 // listIdentities implements mailbox.Config.Versions.

@@ -122,6 +122,9 @@ func Verify(raw []byte, e Expect) (*Proof, error) {
 	if e.Challenge != nil && !slices.ContainsFunc(d.Challenges, func(c []byte) bool { return string(c) == string(e.Challenge) }) {
 		return nil, ErrOld
 	}
+	if err := d.checkSigner(verified, e.Constraint); err != nil {
+		return nil, err
+	}
 	return &Proof{KeyType: d.KeyType, PublicKey: d.PublicKey, Verified: verified}, nil
 }
 

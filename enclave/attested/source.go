@@ -34,6 +34,11 @@ type Config struct {
 	// KeyType and PublicKey are the key that the documents attest, such as "x25519" and its 32 bytes. Both are required.
 	KeyType   string
 	PublicKey []byte
+	// KeyOfSigner tells clients that the key is bound to whoever has signed the running enclave. They then refuse it unless they pin
+	// that signer.
+	KeyOfSigner bool
+	// KeyRotates tells clients to verify a new document every minute. Quote must then fail unless the key is still the newest.
+	KeyRotates bool
 	// Renew is the age at which the document is renewed; 0 means DefaultRenew. On AWS, a document is renewed after half of its
 	// lifetime at the latest.
 	Renew time.Duration
@@ -108,9 +113,12 @@ func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, erro
 	if len(challenge) != ChallengeSize {
 		return nil, fmt.Errorf("%w: a challenge must have %d bytes", ErrDocument, ChallengeSize)
 	}
+	if signerMark.isIn(challenge) || rotationMark.isIn(challenge) { // it would mislead the other clients of the batch
+		return nil, fmt.Errorf("%w: a challenge must be random", ErrDocument)
+	}
 	s.mu.Lock()
 	b := s.joinBatch(&s.challengeBatch)
-	if len(b.challenges) == MaxChallenges {
+	if len(b.challenges)+len(s.cfg.marks()) == MaxChallenges {
 		s.mu.Unlock()
 		return nil, ErrBusy
 	}
@@ -183,6 +191,7 @@ func (s *Source) finishRenewal(b *batch) {
 // makeDocument creates a document. On AWS it also returns the document's lifetime. That is computed from AWS's timestamps alone,
 // because the host sets the enclave's clock.
 func (s *Source) makeDocument(ctx context.Context, challenges [][]byte) (raw []byte, lifetime time.Duration, err error) {
+	challenges = append(s.cfg.marks(), challenges...)
 	d := document{Version: documentVersion, KeyType: s.cfg.KeyType, PublicKey: s.cfg.PublicKey, Challenges: challenges}
 	d.Quote, err = s.cfg.Quote(ctx, reportData(d.KeyType, d.PublicKey, challenges))
 	if err != nil {

@@ -31,8 +31,8 @@ type Config struct {
 	// releases the private key only to code that the key's policy allows.
 	Recipient *mail.Recipient
 	// AskKey gets the newest Recipient from the key service. With it, the client follows rotations of the app's key. It calls AskKey
-	// before a letter (a message to the app) if the last call was over a minute ago, and when the app reports a newer key. While the
-	// service does not answer, the client keeps using the last key. Open sets this field.
+	// before a letter (a message to the app) if the last call was over a minute ago, and when the app reports a newer key. If it
+	// fails, the client sends nothing. Open sets this field.
 	AskKey func(ctx context.Context) (*mail.Recipient, error)
 
 	// Sender is the client's identity. If it is nil, the client gets a new random identity, and needs no State.
@@ -54,7 +54,7 @@ type Config struct {
 const evidenceMaxAge = time.Hour
 
 const (
-	keyMaxAge     = time.Minute     // how long a client relies on a key from Config.AskKey
+	keyMaxAge     = time.Minute     // how long a client relies on a key that can be rotated
 	askKeyTimeout = 5 * time.Second // for one call of Config.AskKey
 )
 
@@ -76,7 +76,8 @@ type Client struct {
 
 	recipient     *mail.Recipient // the app's public key
 	proof         *attested.Proof // the verified evidence for recipient; nil with Config.Recipient
-	recipientTime time.Time       // when recipient was last verified or requested
+	recipientTime time.Time       // when the request for recipient began
+	keyRotates    bool            // the evidence says that recipient can be rotated
 }
 
 // New checks the configuration, and returns a Client. It does not connect.
@@ -175,27 +176,41 @@ func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient)
 
 	c.mu.Lock()
 	cached := c.recipient
-	age := c.cfg.Clock().Sub(c.recipientTime)
+	isRecent := c.isRecent(c.recipientTime, c.keyRotates || c.cfg.AskKey != nil)
 	c.mu.Unlock()
-	cachedIsRejected := cached == rejected
-	if c.cfg.AskKey != nil && (cachedIsRejected || age >= keyMaxAge) {
-		return c.refreshKey(ctx, cachedIsRejected)
-	}
-	if cached != nil && cached != rejected && age < evidenceMaxAge {
+	switch {
+	case cached != nil && cached != rejected && isRecent:
 		return cached, nil
+	case c.cfg.AskKey != nil:
+		return c.refreshKey(ctx)
 	}
 	return c.refreshEvidence(ctx)
 }
 
+// isRecent reports whether the client may still encrypt to a key that it requested at the given time.
+func (c *Client) isRecent(requestedAt time.Time, rotates bool) bool {
+	now := c.cfg.Clock()
+	// The monotonic clock stops while the machine is suspended, so the wall clock counts too.
+	age := max(now.Sub(requestedAt), now.Sub(requestedAt.Round(0)))
+	if rotates {
+		return age < keyMaxAge
+	}
+	return age < evidenceMaxAge
+}
+
 // refreshEvidence verifies new evidence of the app, and makes its key the current one. The caller holds recipientLock.
 func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
-	proof, err := c.attestApp(ctx)
+	began := c.cfg.Clock()
+	proof, rotates, err := c.attestApp(ctx)
 	// If the collateral is outdated, try again, because another instance of the app may have the newest.
 	for attempt := 1; errors.Is(err, ErrCollateral) && attempt < maxAttempts; attempt++ {
-		proof, err = c.attestApp(ctx)
+		proof, rotates, err = c.attestApp(ctx)
 	}
 	if err != nil {
 		return nil, err
+	}
+	if rotates && !c.isRecent(began, rotates) {
+		return nil, errors.New("client: the app's evidence took over a minute to arrive, so its key may have been rotated; try again")
 	}
 	suite, err := mail.ParseSuite(proof.KeyType)
 	if err != nil {
@@ -215,27 +230,27 @@ func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
 	}
 	c.recipient = recipient
 	c.proof = proof
-	c.recipientTime = c.cfg.Clock()
+	c.recipientTime = began
+	c.keyRotates = rotates
 	return recipient, nil
 }
 
-// refreshKey requests the newest key from the key service. If the service does not answer, the last key stays in use, unless the app
-// has rejected it.
-func (c *Client) refreshKey(ctx context.Context, lastKeyRejected bool) (*mail.Recipient, error) {
-	askCtx, cancel := context.WithTimeout(ctx, askKeyTimeout)
+// refreshKey requests the newest key from the key service. The host can cause an outage, so the last key is no fallback: a revoked
+// build may know it.
+func (c *Client) refreshKey(ctx context.Context) (*mail.Recipient, error) {
+	ctx, cancel := context.WithTimeout(ctx, askKeyTimeout)
 	defer cancel()
-	recipient, err := c.cfg.AskKey(askCtx)
-	if err != nil && (lastKeyRejected || ctx.Err() != nil) {
-		return nil, err
+	began := c.cfg.Clock()
+	recipient, err := c.cfg.AskKey(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("client: the cluster has not confirmed the app's newest key: %w", err)
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.recipientTime = c.cfg.Clock()
-	if err == nil {
-		c.recipient = recipient
-	}
-	return c.recipient, nil
+	c.recipient = recipient
+	c.recipientTime = began
+	return recipient, nil
 }
 
 // tcbEvaluation returns Intel's TCB evaluation number of the collateral in a proof. Evidence from AMD or AWS has no such number.
@@ -255,8 +270,8 @@ func (c *Client) checkCollateralRecent(proof *attested.Proof) error {
 }
 
 // attestApp requests and verifies the app's evidence. The evidence must cover a new challenge, so that the host cannot replay older
-// evidence.
-func (c *Client) attestApp(ctx context.Context) (*attested.Proof, error) {
+// evidence. It also reports whether the key can be rotated.
+func (c *Client) attestApp(ctx context.Context) (_ *attested.Proof, rotates bool, _ error) {
 	expect := attested.Expect{
 		Verifier:   c.cfg.Verifier,
 		Constraint: c.cfg.Constraint,
@@ -270,7 +285,7 @@ func (c *Client) attestApp(ctx context.Context) (*attested.Proof, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("client: asking for evidence: %w", err)
+		return nil, false, fmt.Errorf("client: asking for evidence: %w", err)
 	}
 
 	if c.cfg.Collateral != nil {
@@ -280,9 +295,9 @@ func (c *Client) attestApp(ctx context.Context) (*attested.Proof, error) {
 	expect.Now = c.cfg.Clock()
 	proof, err := attested.Verify(raw, expect)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	return proof, c.checkCollateralRecent(proof)
+	return proof, attested.KeyRotates(raw), c.checkCollateralRecent(proof)
 }
 
 const (

@@ -80,6 +80,9 @@ func (o *Options) fetchKey(ctx context.Context, request api.PublicKeyRequest) (*
 		return nil, err
 	}
 	defer cluster.Close()
+	if o.KeyVersion == 0 {
+		_, _ = rand.Read(request.Nonce[:]) // never fails
+	}
 	key, err := cluster.PublicKey(ctx, request)
 	if err != nil {
 		return nil, fmt.Errorf("client: asking the cluster for the app's key: %w", err)

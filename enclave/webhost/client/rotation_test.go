@@ -9,9 +9,11 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/enclave/attested"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/secret"
@@ -194,7 +196,7 @@ func TestALetterToTheNewestKeyOpensAtOnce(t *testing.T) {
 }
 
 // A hostile host hides a rotation from the app, so its replies give no hint of the new key. The client must still learn it from the cluster
-// after a minute. While the cluster is unreachable, the client keeps the key that it has.
+// after a minute. While the cluster is unreachable, the client sends nothing.
 func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
@@ -204,14 +206,49 @@ func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 		c.Clock = func() time.Time { return clock }
 	})))
 	readable := r.eavesdropWithCurrentKey()
-	r.away, clock = true, clock.Add(time.Minute)
+	r.away, clock = true, clock.Add(59*time.Second)
 	r.appendText(c, "a", "a")
+	clock = clock.Add(time.Second)
+	if _, err := c.Call(t.Context(), "add", []byte("x")); err == nil || errors.Is(err, client.ErrUnknown) {
+		t.Errorf("a minute into an outage: got %v, want an error other than ErrUnknown", err)
+	}
 	r.rotateKey()
 	r.away, clock = false, clock.Add(time.Minute)
 	r.appendText(c, "b", "ab")
 	if readable() {
 		t.Error("the old key opens a message a minute after the rotation")
 	}
+}
+
+// The app's replies give no hint of a rotation, and the host withholds new evidence.
+func TestEvidenceOfARotatingKeyLastsAMinute(t *testing.T) {
+	t.Parallel()
+	r := newRotating(t)
+	to := r.live[0].Recipient()
+	source := mustGet[*attested.Source](t)(attested.NewSource(attested.Config{
+		Quote: r.launchEnclave(r.image).Quote, Collateral: r.sim.Collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(), KeyRotates: true,
+	}))
+	r.setHandler(mustGet[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: source, Mailbox: r.box})))
+	var seconds atomic.Int64
+	c := mustGet[*client.Client](t)(client.New(r.clientConfig(func(c *client.Config) {
+		c.Clock = func() time.Time { return now.Add(time.Duration(seconds.Load()) * time.Second) }
+	})))
+	r.appendText(c, "a", "a")
+
+	r.setProxy(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
+		if routeOf(req) == "attestation" {
+			seconds.Add(60) // the host delays the evidence
+		}
+		next.ServeHTTP(w, req)
+	})
+	seconds.Add(59)
+	r.appendText(c, "b", "ab")
+	seconds.Add(1)
+	if _, err := c.Call(t.Context(), "add", []byte("x")); err == nil || errors.Is(err, client.ErrUnknown) {
+		t.Errorf("with delayed evidence: got %v, want an error other than ErrUnknown", err)
+	}
+	r.setProxy(nil)
+	r.appendText(c, "c", "abc")
 }
 
 func TestAFixedRecipientIsToldOfARetirement(t *testing.T) {

@@ -206,6 +206,10 @@ func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver de
 	}
 	defer unlock()
 	for {
+		// Get the key before the letter is recorded, so that a failure is not ErrUnknown.
+		if _, err := c.currentRecipient(ctx, nil); err != nil {
+			return none, err
+		}
 		last, err := c.resolveLastLetter(ctx, topic)
 		if err != nil {
 			return none, err

@@ -3,6 +3,7 @@ package app
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -170,6 +171,9 @@ func (f *appCallFlags) newClient(ctx context.Context, v *connect.View, name stri
 	askKey := func(ctx context.Context) (*mail.Recipient, error) {
 		request := client.KeyRequest(name, f.constraint)
 		request.Version.Counter = f.keyVersion
+		if f.followsRotation() {
+			_, _ = rand.Read(request.Nonce[:]) // never fails
+		}
 		key, err := v.Client.PublicKey(ctx, request)
 		if err != nil {
 			return nil, connect.Unreached(err)
