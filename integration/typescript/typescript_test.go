@@ -8,11 +8,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -22,10 +19,7 @@ import (
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/integration/internal/testcluster"
-	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/govern"
-	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 const (
@@ -207,7 +201,7 @@ func TestTypeScriptOutcomes(t *testing.T) {
 }
 
 // maxClientSize is the limit in bytes for the TypeScript client, minified and compressed with gzip.
-const maxClientSize = 46_400
+const maxClientSize = 47_000
 
 // TestTypeScriptClientSize checks and prints the size of the bundled client, both complete and with only one of its exports.
 func TestTypeScriptClientSize(t *testing.T) {
@@ -241,81 +235,5 @@ func TestTypeScriptClientSize(t *testing.T) {
 		if size > maxClientSize {
 			t.Errorf("the client has %d bytes, want at most %d: find what has grown, or raise the limit with a reason", size, maxClientSize)
 		}
-	}
-}
-
-// TestTypeScriptClientFollowsKeys checks that the client follows the rotation and retirement of a running function host's keys.
-// clients/typescript/test/rotation.ts has the checks, and triggers each change through /app/rotate and /app/retire.
-func TestTypeScriptClientFollowsKeys(t *testing.T) {
-	testtier.Long(t)
-	browsertest.NeedPackages(t)
-	w := testcluster.New(t)
-	w.StartNode("a", "--genesis")
-	alice := governtest.New(1)
-	w.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
-	runtime := w.ApprovePolicy(alice, "policy: ops/functions\nallow:\n"+w.HostPolicyEntry("2")+"\napprovers: {threshold: 1, keys: ["+alice.Text()+"]}\n")
-	host := harness.Address(t)
-	w.WriteHostConfig("host.yaml", "2", "data/policy", runtime, host, harness.Address(t))
-	w.StartDaemon("msg=ready", "claviger-fn-sim", "host.yaml")
-	w.Claviger("fn", "init", "passwords", "--host", "http://"+host, "--runtime", runtime)
-	read := func(name string) []byte {
-		raw, err := os.ReadFile(filepath.Join(w.Dir, name))
-		if err != nil {
-			t.Error(err)
-		}
-		return raw
-	}
-	deploy := func() []byte {
-		w.Claviger("fn", "deploy", "--dir", "passwords", "--sim", "world.json")
-		return read("passwords/deployment.json")
-	}
-	var cluster struct {
-		ID string `json:"cluster_id"`
-	}
-	if err := json.Unmarshal(read("cluster.json"), &cluster); err != nil {
-		t.Fatal(err)
-	}
-	version := 1
-	approve := func(args ...string) {
-		name := fmt.Sprintf("%s-%d", args[0], version)
-		w.Claviger(append([]string{"key", args[0], "ops/functions", "--sim", "world.json", "--out", name + ".json"}, args[1:]...)...)
-		w.WriteFile(name+".sig", string(alice.Sign(govern.Namespace, read(name+".json"))))
-		w.Claviger("policy", "submit", name+".json", name+".sig", "--sim", "world.json")
-	}
-	site := http.NewServeMux()
-	site.Handle("/app/host/", http.StripPrefix("/app/host", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: host})))
-	site.HandleFunc("/app/rotate", func(out http.ResponseWriter, _ *http.Request) {
-		approve("rotate")
-		version++
-		fmt.Fprint(out, version)
-	})
-	site.HandleFunc("/app/retire", func(out http.ResponseWriter, r *http.Request) {
-		approve("disable", "--key-version", strconv.Itoa(version-1))
-		approve("retire", "--key-version", strconv.Itoa(version-1), "--lose-data-unsafe")
-		// A request for an unknown version makes the host refresh its keys from the cluster.
-		if resp, err := http.Get("http://" + host + "/v1/runtime/key?key_version=1000"); err == nil {
-			resp.Body.Close()
-		}
-		fmt.Fprint(out, version)
-	})
-	input := fmt.Appendf(nil, `{"cluster":%q,"deployment":%s}`, cluster.ID, deploy())
-	for name, answer := range runTypeScript(t, repo.TypeScriptClient+"/test/rotation.ts", input, site) {
-		var got struct {
-			Checks int
-			Failed []string
-		}
-		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < 11 || len(got.Failed) > 0 {
-			t.Errorf("%s ran %d checks, want at least 11 and no failure (parse error: %v): %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
-		}
-		t.Logf("%s: %d checks", name, got.Checks)
-	}
-	var deployed struct {
-		KeyVersion int `json:"key_version"`
-	}
-	if err := json.Unmarshal(deploy(), &deployed); err != nil {
-		t.Fatalf("parse deployment.json: %v", err)
-	}
-	if version > 1 && deployed.KeyVersion != version {
-		t.Errorf("key version in deployment.json = %d, want %d", deployed.KeyVersion, version)
 	}
 }

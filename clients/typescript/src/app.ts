@@ -2,8 +2,9 @@
 // from the app to this client. enclave/mailbox/DESIGN.md describes the protocol, and the Go package enclave/mailbox/wire defines its fields.
 
 import { unlessAborted } from './abort.js';
+import { keyMaxAgeMs, startTimer } from './age.js';
+import type { Attested } from './appkey.js';
 import type { Claims } from './attest/claims.js';
-import type { Attested } from './attest/document.js';
 import { AttestationError, requireWebCrypto } from './attest/errors.js';
 import type { Policy } from './attest/policy.js';
 import { concat, equal, toBytes, toHex, utf8, viewOf, type Bytes } from './bytes.js';
@@ -106,8 +107,8 @@ const enum PostField {
 /** A decoded CBOR map. */
 type Fields = Map<number, Value>;
 
-/** A verified enclave whose type of key the client supports. */
-type Enclave = Attested & { keyType: Suite };
+/** A verified enclave whose type of key the client supports. age gives the milliseconds since its evidence was requested. */
+type Enclave = Attested & { keyType: Suite; age: () => number };
 
 /**
  * A connection to an app whose enclave has been attested. Messages and responses are end-to-end encrypted, so the host and the network
@@ -125,8 +126,8 @@ export class App {
 	/** The ids of the messages whose responses a running call waits for. */
 	readonly #runningCalls = new Set<string>();
 	#enclave: Enclave;
-	/** When the evidence was verified, by performance.now. -Infinity forces a new attestation. */
-	#attestedAt = performance.now();
+	/** Forces a new attestation. */
+	#keyHasChanged = false;
 	/** The posts that have arrived, and that no caller has taken yet. */
 	#inbox: Post[] = [];
 	/** The number of the last post that has arrived. */
@@ -458,13 +459,13 @@ export class App {
 				const response = await postToApp(this.#host, path, letter, signal);
 				gotResponse = true;
 				const reply = parseReply(await open(response));
-				if (reply.get(ReplyField.OldKey) === true) this.#attestedAt = -Infinity; // the key was rotated
+				if (reply.get(ReplyField.OldKey) === true) this.#keyHasChanged = true; // the key was rotated
 				return reply;
 			} catch (e) {
 				if (signal?.aborted === true || attempt === maxAttempts) throw e;
 				const keyHasChanged = e instanceof HostError && e.code === 'cannot_open';
 				const isNetworkError = e instanceof TypeError && !gotResponse; // fetch reports these as a TypeError
-				if (keyHasChanged) this.#attestedAt = -Infinity;
+				if (keyHasChanged) this.#keyHasChanged = true;
 				else if (isNetworkError || isTransientHostError(e)) await backOff(attempt, signal);
 				else throw e;
 			}
@@ -472,7 +473,7 @@ export class App {
 	}
 
 	#isEvidenceExpired(): boolean {
-		if (performance.now() - this.#attestedAt > evidenceMaxAgeMs) return true;
+		if (this.#keyHasChanged || isOutdated(this.#enclave)) return true;
 		// A document of AWS can expire sooner.
 		const { nitro } = this.#enclave.claims;
 		return nitro !== undefined && this.#nowSeconds() * 1000 >= Date.parse(nitro.not_after);
@@ -480,12 +481,14 @@ export class App {
 
 	async #renewEvidence(signal?: AbortSignal): Promise<void> {
 		this.#enclave = await attestEnclave(this.#host, this.#history, signal);
-		this.#attestedAt = performance.now();
+		this.#keyHasChanged = false;
 	}
 }
 
 /** The enclave never records these refusals. Their errors keep the code instead of "unknown", because it tells a program what to correct. */
 const neverRecordedCodes = ['topic', 'sender', 'clock'];
+
+const isOutdated = ({ age, keyRotates }: Enclave) => age() >= (keyRotates ? keyMaxAgeMs : evidenceMaxAgeMs);
 
 const randomID = () => crypto.getRandomValues(new Uint8Array(16));
 
@@ -534,15 +537,24 @@ function parseReply(raw: Bytes): Fields {
 	return reply;
 }
 
-/** Fetches and verifies evidence. It retries if the collateral is too old, because another instance of the app may have newer collateral. */
+/**
+ * Fetches and verifies evidence. It retries if the collateral is too old, because another instance of the app may have newer collateral.
+ * It also retries once if the app is unavailable, as it is for the request at which it notices a rotation.
+ */
 async function attestEnclave(host: Host, history: History, signal: AbortSignal | undefined): Promise<Enclave> {
-	const attestAt = async (url: string, raceSignal?: AbortSignal) => acceptEnclave(await fetchAttestation(host, url, raceSignal), history);
+	const attestAt = async (url: string, raceSignal?: AbortSignal) => {
+		const age = startTimer();
+		const enclave = acceptEnclave(await fetchAttestation(host, url, raceSignal), age, history);
+		if (isOutdated(enclave)) throw new AttestationError('replayed', 'key', 'the evidence took so long to arrive that its key may be outdated');
+		return enclave;
+	};
 	for (let attempt = 1; ; attempt++) {
 		try {
 			return await host.endpoints.race(attestAt, signal);
 		} catch (e) {
 			const hasOldCollateral = e instanceof AttestationError && e.code === 'old_collateral';
-			if (!hasOldCollateral || attempt === maxAttempts) throw e;
+			const mayHaveRotated = attempt === 1 && e instanceof HostError && e.code === 'unavailable';
+			if ((!hasOldCollateral && !mayHaveRotated) || attempt === maxAttempts) throw e;
 		}
 	}
 }
@@ -551,7 +563,7 @@ async function attestEnclave(host: Host, history: History, signal: AbortSignal |
  * Checks that the client can encrypt to the enclave's key, and that the collateral is not older than any that the client has seen, because
  * older collateral could hide a revocation. The new evaluation number goes into the history, and is saved with the next message.
  */
-function acceptEnclave(attested: Attested, history: History): Enclave {
+function acceptEnclave(attested: Attested, age: () => number, history: History): Enclave {
 	const { keyType, claims } = attested;
 	if (!isSuite(keyType)) throw new AttestationError('unsupported', 'key', `unsupported key type ${keyType}`);
 
@@ -563,5 +575,5 @@ function acceptEnclave(attested: Attested, history: History): Enclave {
 		}
 		history.evaluation = evaluation;
 	}
-	return { ...attested, keyType };
+	return { ...attested, keyType, age };
 }

@@ -1,6 +1,7 @@
 // The client for confidential functions. The Go package enclave/functions/internal/wire defines its messages.
 
 import { unlessAborted } from './abort.js';
+import { keyMaxAgeMs, startTimer } from './age.js';
 import { requireWebCrypto } from './attest/errors.js';
 import { readJSON } from './body.js';
 import { framed, fromBase64, fromHex, parseHash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
@@ -10,7 +11,7 @@ import { CallError, HostError, malformedResponse, type LogLine } from './errors.
 import { describeGatewayError, describeRedirect, fetchRedacted, isSuccess } from './gateway.js';
 import { sealRequest } from './mail.js';
 import { SeenStates, type Memory } from './seen.js';
-import { verifyKeyStatement, type KeyStatement, type RuntimeKey } from './statement.js';
+import { StatementError, verifyKeyStatement, type KeyStatement, type RuntimeKey } from './statement.js';
 import { workerRequest, workerResponse } from './worker.js';
 
 /** The file deployment.json, which the owner of the functions gives to callers. */
@@ -24,8 +25,8 @@ export interface Deployment {
 	continues?: string[];
 	/** The value "owner" lets the owner read what your calls log. Omit the field to refuse that. */
 	logs?: string;
-	/** The oldest accepted version of the runtime’s key. Without it, a host can present a key from before a rotation. */
-	key_version?: number;
+	/** The cluster's epoch at the time of the deployment. The client refuses a key that nodes of an earlier epoch have signed. */
+	min_epoch?: number;
 }
 
 export interface Options {
@@ -61,9 +62,6 @@ const maxErrorSize = 64 << 10;
 
 /** How long a Client reuses a session. If the session ends within this time, a call fails. */
 const sessionMaxAgeMs = 5000;
-
-/** How long a Client reuses the key of a runtime under a policy, before it checks for a rotation. */
-const keyMaxAgeMs = 60_000;
 
 const revisionHeader = 'Claviger-Revision';
 
@@ -128,22 +126,21 @@ export class Client {
 	readonly #options: Options;
 	readonly #hosts: Endpoints;
 
-	// The next three promises are caches that concurrent calls share. Each is cleared if it fails. The times are from performance.now.
+	// The next three promises are caches that concurrent calls share. Each is cleared if it fails. The time is from performance.now.
 	#runtimeKey: Promise<RuntimeKey> | undefined;
-	#runtimeKeyFetchedAt = 0;
+	#runtimeKeyAge = () => Infinity;
 	#runtimeInfo: Promise<RuntimeInfo> | undefined;
 	#runtimeInfoFetchedAt = 0;
 	#seenStates: Promise<SeenStates> | undefined;
 
 	/** The newest known version of the runtime's key. */
-	#keyVersion: number;
+	#keyVersion = 1;
 
 	constructor(options: Options) {
 		checkOptionTypes(options);
 		this.#options = { ...options };
 		this.#hosts = new Endpoints(options.host);
-		this.#keyVersion = options.deployment.key_version ?? 1;
-		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('the deployment has an invalid key_version');
+		if (!Number.isSafeInteger(options.deployment.min_epoch ?? 1)) throw new TypeError('the deployment has an invalid min_epoch');
 	}
 
 	/**
@@ -223,8 +220,7 @@ export class Client {
 		const [seen, runtime] = await unlessAborted(Promise.all([this.#getSeenStates(), this.#getRuntimeInfo()]), options.signal);
 		const { marks } = seen;
 		const message = this.#encodeCall(runtime, call, marks);
-		call.sent = true;
-		const reply = await this.#exchange(options, call.name, message);
+		const reply = await this.#exchange(options, call, message);
 		const newMark = reply.get(ReplyField.State);
 		if (newMark instanceof Uint8Array) await seen.replace(marks, new Uint8Array(newMark));
 		return reply;
@@ -234,9 +230,11 @@ export class Client {
 	 * Encrypts and sends a message, and returns the reply. If the host reports that it cannot decrypt the message and has a newer key, the
 	 * message is sent again with that key. The host's report is not authenticated, but the enclave accepts the same message only once.
 	 */
-	async #exchange(options: CallOptions, name: string, message: Bytes): Promise<Message> {
+	async #exchange(options: CallOptions, call: Call, message: Bytes): Promise<Message> {
+		const { name } = call;
 		const cachedKey = this.#getRuntimeKey();
 		const { key, version } = await unlessAborted(cachedKey, options.signal);
+		call.sent = true;
 		try {
 			return await this.#exchangeWithKey(key, options, name, message);
 		} catch (e) {
@@ -322,22 +320,30 @@ export class Client {
 	/** The query that informs a host of a rotation that it may not have noticed yet. */
 	get #keyVersionQuery(): string { return this.#keyVersion > 1 ? `?key_version=${this.#keyVersion}` : ''; }
 
-	/** Returns the runtime's key, as the cluster has signed it. The client follows rotations, and never goes back to an older version. */
+	/**
+	 * Returns the runtime's key, as the cluster has signed it. If the key can be rotated, the cluster has called it the newest within the
+	 * last minute. There is no fallback to an earlier answer, because the host can cause an outage.
+	 */
 	#getRuntimeKey(): Promise<RuntimeKey> {
-		const fetchKey = async (url: string, signal?: AbortSignal) => {
-			const minVersion = this.#keyVersion;
-			const response = await this.#fetchFromHost(`${url}/v1/runtime/key${this.#keyVersionQuery}`, signal);
-			const statement = await readJSON(response, maxResponseSize) as unknown as KeyStatement;
-			const key = await verifyKeyStatement(statement, this.#options.cluster, this.#options.deployment.runtime, minVersion);
-			this.#keyVersion = Math.max(this.#keyVersion, key.version);
-			return key;
-		};
-		const isExpired = this.#keyRotates && performance.now() - this.#runtimeKeyFetchedAt > keyMaxAgeMs;
+		const isExpired = this.#keyRotates && this.#runtimeKeyAge() >= keyMaxAgeMs;
 		if (this.#runtimeKey === undefined || isExpired) {
-			this.#runtimeKeyFetchedAt = performance.now();
-			this.#runtimeKey = onFailure(this.#hosts.race(fetchKey), () => { this.#runtimeKey = undefined; });
+			const age = startTimer();
+			this.#runtimeKeyAge = age;
+			this.#runtimeKey = onFailure(this.#hosts.race((url, signal) => this.#fetchRuntimeKey(url, age, signal)), () => { this.#runtimeKey = undefined; });
 		}
 		return this.#runtimeKey;
+	}
+
+	async #fetchRuntimeKey(url: string, age: () => number, signal?: AbortSignal): Promise<RuntimeKey> {
+		const { cluster, deployment: { runtime, min_epoch: minEpoch = 1 } } = this.#options;
+		const needsNonce = this.#keyRotates || minEpoch > 1;
+		const nonce = needsNonce ? toHex(crypto.getRandomValues(new Uint8Array(32))) : undefined;
+		const response = await this.#fetchFromHost(`${url}/v1/runtime/key${needsNonce ? `?nonce=${nonce}` : ''}`, signal);
+		const statement = await readJSON(response, maxResponseSize) as unknown as KeyStatement;
+		const key = await verifyKeyStatement(statement, { cluster, runtime, nonce, minEpoch, minVersion: this.#keyVersion });
+		if (this.#keyRotates && age() >= keyMaxAgeMs) throw new StatementError('the runtime’s key took over a minute to arrive, so it may be outdated');
+		this.#keyVersion = Math.max(this.#keyVersion, key.version);
+		return key;
 	}
 
 	/** Returns what the host reports about its runtime. It is not authenticated, but a false session only makes the enclave refuse the call. */

@@ -1,6 +1,6 @@
-// Tests the client while the keys of a function host are rotated and retired. Started by integration/typescript/typescript_test.go.
+// Tests the client while the keys of a function host are rotated and retired. Started by integration/typescript/rotation_test.go.
 
-import { Client, StatementError, type Deployment, type Memory } from '../src/index.js';
+import { Client, type Deployment, type Memory } from '../src/index.js';
 
 export interface Setting { cluster: string; deployment: Deployment }
 
@@ -20,28 +20,25 @@ export async function run({ cluster, deployment }: Setting, site: string): Promi
 		check(name, Array.isArray(got) && got.length > 0, got);
 	};
 
-	const memory = kept(), open = new Client({ host, cluster, deployment, memory }), idle = new Client({ host, cluster, deployment });
-	await open.call('add', token, `site ${Math.random()}`, 'ada', 'hunter2');
-	await lists('before the rotation', idle);
-	const saved = memory.text ?? '', statement = await (await fetch(`${host}/v1/runtime/key`)).text();
-
-	const rotated = { ...deployment, key_version: await approvers('rotate') };
-	await lists('a page that knows of the rotation, at once', new Client({ host, cluster, deployment: rotated }));
-	await lists('a page with the older key', open);
-	const showsOldKey: typeof fetch = (url, init) => typeof url === 'string' && url.includes('/v1/runtime/key') ? Promise.resolve(new Response(statement)) : fetch(url, init);
-	const old = await outcome(new Client({ host, cluster, deployment: rotated, fetch: showsOldKey }).call('list', token));
-	check('a host that shows the older key', old instanceof StatementError && old.message.includes('rotated'), old);
-
-	await approvers('retire');
 	let refusals = 0;
 	const counts: typeof fetch = async (url, init) => {
-		const response = await (refusals === 0 ? showsOldKey : fetch)(url, init);
+		const response = await fetch(url, init);
 		if (response.status === 400) refusals++;
 		return response;
 	};
-	await lists('a page with the retired key', new Client({ host, cluster, deployment, fetch: counts }));
-	check('the retired key opens nothing', refusals === 1, refusals);
+	const memory = kept(), open = new Client({ host, cluster, deployment, memory }), idle = new Client({ host, cluster, deployment, fetch: counts });
+	await open.call('add', token, `site ${Math.random()}`, 'ada', 'hunter2');
+	await lists('before the rotation', idle);
+	const saved = memory.text ?? '';
+
+	const of0140 = { ...deployment, key_version: await approvers('rotate') };
+	await lists('a new page, with a field that 0.14.0 wrote', new Client({ host, cluster, deployment: of0140 }));
+	await lists('a page with the older key', open);
+
+	await approvers('retire');
 	await lists('a page that was idle, with a mark from before the rotation', idle);
+	check('the retired key opens nothing', refusals === 1, refusals);
+	await lists('a new page after the retirement', new Client({ host, cluster, deployment }));
 
 	// The client still sends its saved rollback marks, so the enclave refuses a changed one. Earlier releases saved no runtime.
 	const { runtime, ...released } = JSON.parse(saved) as { runtime: string; states: string[] };
