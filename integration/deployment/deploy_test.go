@@ -44,7 +44,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	}
 	configs["claviger-archive"] = texttest.ReplaceOnce(t, archive[0], "127.0.0.1:7400", taken.Addr().String())
 	units, err := filepath.Glob("../../deploy/systemd/*.service")
-	if err != nil || len(units) != 3 {
+	if err != nil || len(units) != 4 {
 		t.Fatalf("found %d units (error: %v), want 4", len(units), err)
 	}
 	for _, unit := range units {

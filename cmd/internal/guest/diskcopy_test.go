@@ -195,5 +195,5 @@ func TestNoDiskIsCopiedBeforeTheRepair(t *testing.T) {
 	unchanged()
 	s.cluster.Confirm()
 	s.sign(govern.RotateKeys, 2)
-	s.boot(0, "version 1.2", next, old)
+	s.boot(0, "version 2.2", next, old)
 }
