@@ -24,11 +24,10 @@ output "security_group" {
 }
 
 output "guests" {
-  description = "Each guest's address, instance and disks, and whether that instance still has an earlier image or type."
+  description = "Each guest's address and instance, and whether that instance still has an earlier image or type."
   value = length(var.guests) == 0 ? null : { for name, guest in var.guests : name => {
     address  = aws_eip.guest[name].public_ip
     instance = aws_instance.guest[name].id
-    disks    = local.disk_sizes[name]
     outdated = aws_instance.guest[name].ami != aws_ami.guest[name].id || aws_instance.guest[name].instance_type != guest.instance_type
   } }
 
