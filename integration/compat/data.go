@@ -194,6 +194,9 @@ func (c *checker) checkCluster(dir, name string, newest bool) {
 	}
 	c.checkReadings(s, name, want.Readings, false)
 	c.checkBackups(s, name, want.Backups)
+	if filepath.Base(dir) == secondRootFolder {
+		c.item(name+": copies of the disks", func() []string { return s.copyDisks(want.Readings) })
+	}
 	if filepath.Base(dir) == adminAPIFolder {
 		c.item(name+": routes and error codes", func() []string { return one(s.callAdminRoutes()) })
 	}

@@ -236,7 +236,8 @@ func (c *checker) build() []string {
 	if err := os.MkdirAll(c.probes, 0o700); err != nil {
 		return one(err)
 	}
-	return one(c.goCommand(c.root, "build", "-buildvcs=false", "-ldflags=-s -w", "-o", c.bin, "./cmd/..."))
+	const forCopyDisk = "-X=github.com/claviger/claviger/cmd/internal/guest.MapperDir=."
+	return one(c.goCommand(c.root, "build", "-buildvcs=false", "-ldflags=-s -w "+forCopyDisk, "-o", c.bin, "./cmd/..."))
 }
 
 // buildProbe compiles a program in _probe.

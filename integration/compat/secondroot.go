@@ -1,9 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -36,7 +39,7 @@ func (s *site) rotateAfterRecovery(want *clusterCase) error {
 		if err := errors.Join(s.claviger(&sealed, call("seal", name)...), os.WriteFile(s.path(disk), nil, 0o600)); err != nil {
 			return err
 		}
-		_, err := s.ask(g.command("disk", "format", disk, name)...)
+		_, err := s.ask(g.command("disk", "format", disk, name, "--no-integrity-unsafe")...)
 		return errors.Join(err,
 			s.remember(&ofGuest, guest, []string{"key", "bound_to", "version"}, g.command("disk", "test", disk, name)...),
 			os.Truncate(s.path(disk), storedDiskSize),
@@ -84,4 +87,47 @@ func (s *site) keepDiskHolder(want *clusterCase, g guest) error {
 	}
 	want.Readings = append(want.Readings, held, reading{Of: of, Args: test}, held)
 	return errors.Join(asError(s.compareReadings([]reading{held})), os.Truncate(s.path(disk), storedDiskSize))
+}
+
+// copyDisks copies the disk of each reading that describes one.
+func (s *site) copyDisks(readings []reading) (problems []string) {
+	disks := slices.DeleteFunc(slices.Clone(readings), func(r reading) bool { return r.Args[0] != "disk" || r.Want["bound_to"] == nil })
+	if len(disks) == 0 {
+		return []string{"the recording has no disk"}
+	}
+	for _, r := range disks {
+		problems = append(problems, one(s.copyDisk(r))...)
+	}
+	return problems
+}
+
+// copyDisk gives a recorded disk some data, and copies it to a new one. A script stands in for the device mapper, so no sector is
+// encrypted. The new disk must have the data, the same key name and policy, and the newest key version.
+func (s *site) copyDisk(test reading) error {
+	const headerSize, data, next = 16 << 20, "rows", "next.img"
+	earlier, nameAndFlags := test.Args[2], test.Args[3:]
+	before, err := os.ReadFile(s.path(earlier))
+	if err != nil {
+		return err
+	}
+	before = append(before, make([]byte, diskSize-len(before))...)
+	copy(before[headerSize:], data)
+	if err := errors.Join(os.WriteFile(s.path(earlier), before, 0o600), os.WriteFile(s.path(next), make([]byte, diskSize), 0o600)); err != nil {
+		return err
+	}
+	path := "PATH=" + filepath.Join(s.c.root, "internal/testing/fakemapper")
+	format := []string{path, filepath.Join(s.bin, "claviger"), "disk", "format", "--no-integrity-unsafe", "--previous", earlier, next}
+	if _, err := s.c.output(s.dir, nil, "env", append(format, nameAndFlags...)...); err != nil {
+		return err
+	}
+	if copied, err := os.ReadFile(s.path(next)); err != nil || !bytes.Equal(copied[headerSize:], before[headerSize:]) {
+		return errors.Join(fmt.Errorf("the copy of %s has other data", earlier), err)
+	}
+	if after, err := os.ReadFile(s.path(earlier)); err != nil || !bytes.Equal(after, before) {
+		return errors.Join(fmt.Errorf("the copy has changed %s", earlier), err)
+	}
+	return asError(s.compareReadings([]reading{{
+		Args: append([]string{"disk", "test", next}, nameAndFlags...),
+		Want: object{"key": test.Want["key"], "bound_to": test.Want["bound_to"], "version": object{"counter": 2.0}},
+	}}))
 }

@@ -1,6 +1,7 @@
 package deployment
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path"
@@ -11,13 +12,12 @@ import (
 	"github.com/claviger/claviger/integration/internal/shelltest"
 )
 
-// fakeIdentify is Perl code that runs the script google-disk-name without a disk. It fakes the NVMe Identify ioctl, and puts the device
-// name $NAME into the vendor-specific part of the response.
+// fakeIdentify is Perl code that runs a script without a disk. It fakes the NVMe Identify ioctl, and puts $TEXT at the byte $AT, in the
+// vendor-specific part of the response.
 const fakeIdentify = `
 BEGIN { *CORE::GLOBAL::ioctl = sub (*$$) { "0 but true" } }
 my $code = do { local $/; <> };
-my $json = qq({"device_name":"$ENV{NAME}","disk_type":"PERSISTENT"});
-$code =~ s/^vec\(my \$data.*$/$& substr(\$data, 384, length \$json) = \$json;/m or die "the script has changed\n";
+$code =~ s/^vec\(my \$data.*$/$& substr(\$data, \$ENV{AT}, length \$ENV{TEXT}) = \$ENV{TEXT};/m or die "the script has changed\n";
 @ARGV = "/dev/null";
 eval $code or die $@;
 `
@@ -28,10 +28,23 @@ func TestGoogleDisksGetTheirDeviceNames(t *testing.T) {
 	shelltest.NeedPrograms(t, "perl")
 	for name, valid := range map[string]bool{"db-data": true, "db.data": true, "DB_1": true, "": false, "../sda": false, "db data": false} {
 		cmd := exec.CommandContext(t.Context(), "perl", "-e", fakeIdentify, "../../deploy/image/guest/usr/lib/claviger/google-disk-name")
-		cmd.Env = append(os.Environ(), "NAME="+name)
+		cmd.Env = append(os.Environ(), "AT=384", `TEXT={"device_name":"`+name+`","disk_type":"PERSISTENT"}`)
 		out, err := cmd.Output()
 		if (err == nil) != valid || (string(out) == name+"\n") != valid {
 			t.Errorf("device name %q: got output %q and error %v, want it accepted: %t", name, out, err, valid)
+		}
+	}
+}
+
+// AWS reports a volume's device name in several forms. A guest that did not recognise the previous disk would continue on it.
+func TestEBSVolumesGetTheirDeviceNames(t *testing.T) {
+	t.Parallel()
+	shelltest.NeedPrograms(t, "perl")
+	for name, want := range map[string]string{"/dev/sdp": "sdp", "sdp": "sdp", "/dev/xvdp": "sdp", "xvdp": "sdp", "/dev/sdf": "sdf", "": ""} {
+		cmd := exec.CommandContext(t.Context(), "perl", "-e", fakeIdentify, "../../deploy/image/guest/usr/lib/claviger/ebs-device-name")
+		cmd.Env = append(os.Environ(), "AT=3072", fmt.Sprintf("TEXT=%-32s", name))
+		if out, err := cmd.Output(); err != nil || string(out) != want+"\n" {
+			t.Errorf("device name %q: got output %q and error %v, want %q", name, out, err, want)
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/integration/internal/texttest"
 	"github.com/claviger/claviger/internal/testing/harness"
@@ -87,7 +88,7 @@ func newLifecycleEnvOn(t *testing.T, release string, vm enclave.Kind) *lifecycle
 		Cluster: testcluster.NewEmpty(t), server: postgrestest.Start(t, "max_connections=200"),
 		release: release, kind: vm, vm: vm, version: 1, nodeVersion: 1, generation: 1, slots: map[string]*nodeSlot{},
 	}
-	env.Env = append(os.Environ(), "CLAVIGER_SIM=world.json", "PATH="+env.wrapCryptsetup()+":"+os.Getenv("PATH"))
+	env.Env = append(os.Environ(), "CLAVIGER_SIM=world.json", "PATH="+repo.FakeMapperDir()+":"+os.Getenv("PATH"))
 	create := []string{"sim", "init", ".", "--port", fmt.Sprint(testcluster.ReservePorts(t))}
 	if env.onAWS() {
 		create = append(create, "--aws")
@@ -394,7 +395,7 @@ func roleOf(args []string) string {
 		return approvers
 	case has("--resume", "--accept-older-state-unsafe"):
 		return clients
-	case has("reencrypt", "moved") || strings.Contains(line, "version=all") || strings.Contains(line, "keep="):
+	case has("reencrypt", "moved", "--previous") || strings.Contains(line, "version=all") || strings.Contains(line, "keep="):
 		return admin
 	}
 	for _, daily := range []string{"app call ", "fn call ", "fn secret put ", "run ", "disk open ", "key public ", "backup create ", "secret put "} {

@@ -244,7 +244,7 @@ func (env *lifecycleEnv) tryRetirement(n *tenant, counter int, gone ...string) (
 	}
 	if needs := neededBy.FindStringSubmatch(refusal.Error()); needs != nil {
 		for need := range strings.SplitSeq(needs[1], ", ") {
-			if holder, _, _ := strings.Cut(need, " "); !slices.Contains(gone, holder) {
+			if holder, _, _ := strings.Cut(need, " "); !slices.Contains(gone, holder) && !n.isReplacedDisk(holder) {
 				return refusal.Error(), false
 			}
 		}

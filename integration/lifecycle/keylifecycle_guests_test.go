@@ -14,21 +14,18 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"filippo.io/age"
-	"golang.org/x/crypto/xts"
 
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// This file has the drivers of the workloads that run in a confidential VM: an encrypted disk, programs under 'claviger run' and 'claviger
+// This file has the drivers of the workloads that run in a confidential VM: programs under 'claviger run' and 'claviger
 // credentials', and a program with a public key. workloadDriver documents their methods, and doc.go defines the terms.
 
 // guestDriver is the common part of these drivers. The data is in a directory, and a backup is a copy of it.
@@ -66,114 +63,6 @@ func (g guestDriver) restoreBackup(from string, _ bool) error {
 	}
 	_, err := g.workload.env.runProgram(g.workload, "cp", "-r", from, g.dataDir())
 	return err
-}
-
-// cryptsetupWrapper lets disks open without a device mapper. The real cryptsetup does all work on headers and keys. In place of a mapping it
-// writes the volume key to NAME.key. The file "interrupt" makes it kill claviger before an old key slot is removed.
-const cryptsetupWrapper = `#!/bin/sh
-real=%q
-case " $* " in
-*" --test-passphrase "*) ;;
-*" luksKillSlot "*) if [ -e interrupt ]; then rm interrupt; kill -9 $PPID; exit 1; fi ;;
-*" open "*)
-	while [ $# -gt 2 ]; do
-		case $1 in --header) header=$2 ;; --key-slot) slot=$2 ;; --key-file) key=$2 ;; esac
-		shift
-	done
-	exec "$real" luksDump --batch-mode --dump-volume-key --volume-key-file "$2.key" --key-slot "$slot" --key-file "$key" "$header" ;;
-esac
-exec "$real" "$@"
-`
-
-// wrapCryptsetup installs cryptsetupWrapper, and returns its directory for the PATH.
-func (env *lifecycleEnv) wrapCryptsetup() string {
-	real, err := exec.LookPath("cryptsetup")
-	env.requireNoError(err)
-	dir := env.T.TempDir()
-	syscall.ForkLock.RLock() // a process that inherits the open file would make the script busy
-	defer syscall.ForkLock.RUnlock()
-	env.requireNoError(os.WriteFile(filepath.Join(dir, "cryptsetup"), fmt.Appendf(nil, cryptsetupWrapper, real), 0o700))
-	return dir
-}
-
-// diskDriver has one entry in each sector of a LUKS2 volume. The test encrypts sectors with the volume key, as dm-crypt does.
-type diskDriver struct{ guestDriver }
-
-const luksHeader, sectorSize = 16 << 20, 512
-
-func (d diskDriver) imageFile() string { return d.dataDir() + "/disk.img" }
-
-func (d diskDriver) runDiskCommand(verb string) error {
-	_, err := d.workload.runClaviger(d.withGuestFlags("disk", verb, d.imageFile(), d.workload.id)...)
-	return err
-}
-
-func (d diskDriver) setUp() error {
-	name := d.workload.env.filePath(d.imageFile())
-	if err := errors.Join(d.guestDriver.setUp(), os.WriteFile(name, nil, 0o600), os.Truncate(name, luksHeader+4<<20)); err != nil {
-		return err
-	}
-	return d.runDiskCommand("format")
-}
-
-// openVolume runs 'disk open', and returns the image file and the cipher for its sectors.
-func (d diskDriver) openVolume() (*os.File, *xts.Cipher, error) {
-	if err := d.runDiskCommand("open"); err != nil {
-		return nil, nil, err
-	}
-	keyFile := d.workload.env.filePath(d.workload.id + ".key")
-	key, err := os.ReadFile(keyFile)
-	if err = errors.Join(err, os.Remove(keyFile)); err != nil {
-		return nil, nil, err
-	}
-	c, err := xts.NewCipher(aes.NewCipher, key)
-	if err != nil {
-		return nil, nil, err
-	}
-	f, err := os.OpenFile(d.workload.env.filePath(d.imageFile()), os.O_RDWR, 0)
-	return f, c, err
-}
-
-func (d diskDriver) writeEntry(number int, text string) error {
-	f, c, err := d.openVolume()
-	if err != nil {
-		return err
-	}
-	sector := make([]byte, sectorSize)
-	copy(sector, text)
-	c.Encrypt(sector, sector, uint64(number))
-	_, err = f.WriteAt(sector, int64(luksHeader+number*sectorSize))
-	return errors.Join(err, f.Close())
-}
-
-func (d diskDriver) readEntries() (texts []string, err error) {
-	f, c, err := d.openVolume()
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	for sector := make([]byte, sectorSize); ; {
-		if _, err := f.ReadAt(sector, int64(luksHeader+len(texts)*sectorSize)); err != nil || bytes.Count(sector, []byte{0}) == sectorSize {
-			return texts, err
-		}
-		c.Decrypt(sector, sector, uint64(len(texts)))
-		texts = append(texts, string(bytes.TrimRight(sector, "\x00")))
-	}
-}
-
-func (d diskDriver) holderName() string { return "disk:disk/" + d.workload.id + "@" }
-
-func (d diskDriver) reencryptData(interrupt bool) error {
-	if interrupt {
-		d.workload.env.WriteFile("interrupt", "")
-		if err := d.runDiskCommand("rekey"); err == nil || !strings.Contains(err.Error(), "signal: killed") {
-			return fmt.Errorf("disk rekey was not killed: %v", err)
-		}
-		if err := d.workload.verifyEntries(); err != nil {
-			return err
-		}
-	}
-	return d.runDiskCommand("rekey")
 }
 
 // programDriver is a program that encrypts a file for each entry. It gets its key from 'claviger run'.

@@ -53,7 +53,7 @@ var workloadKinds = []workloadKind{
 	{"app, PostgreSQL", "app-db", "enclave/app", func(w *workload) workloadDriver { return newAppDriver(w, true) }},
 	{"functions, files", "host", "enclave/functions", func(w *workload) workloadDriver { return newHostDriver(w, false) }},
 	{"functions, PostgreSQL", "host-db", "enclave/functions", func(w *workload) workloadDriver { return newHostDriver(w, true) }},
-	{"disk", "disk", "cmd/internal/guest.DiskCommand", func(w *workload) workloadDriver { return diskDriver{guestDriver{w}} }},
+	{"disk", "disk", "cmd/internal/guest.DiskCommand", func(w *workload) workloadDriver { return &diskDriver{guestDriver: guestDriver{w}} }},
 	{"`run`", "run", "cmd/internal/guest.RunCommand", func(w *workload) workloadDriver { return newRunDriver(w) }},
 	{"`credentials`", "credentials", "cmd/internal/guest.CredentialsCommand", newCredentialsDriver},
 	{"public key", "inbox", "cmd/claviger/internal/key", func(w *workload) workloadDriver { return inboxDriver{guestDriver{w}} }},

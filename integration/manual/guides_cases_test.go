@@ -71,7 +71,7 @@ var guideFactors = [guideFactorCount]struct {
 
 // everydayGuideCases run for every commit. Each needs more than two particular values, so the pairs alone might miss it.
 var everydayGuideCases = []guideCase{
-	// A project is written after the snapshot and not called during the repair, and a disk's timer fires between two restores.
+	// A project is written after the snapshot and not called during the repair, and a guest boots between two restores.
 	{"2", atTheEnd, beforeSnapshot, afterSnapshot, duringRepair, duringRepair, duringRepair, atRepair, atTheEnd, operatorLeaves},
 	// The restore loses a rotation and the first use of a key name, and the backup is from between two deployments.
 	{"1", afterSnapshot, afterSnapshot, afterSnapshot, duringRepair, duringRepair, duringRepair, atRedeployment, atTheEnd, sameOperators},

@@ -20,6 +20,9 @@ func (s *guideScenario) rotateKeys() {
 	for _, item := range s.guest.items {
 		s.checkItem(item)
 	}
+	if s.checkItem(s.guest.items[0]) {
+		s.moveToNewDisk()
+	}
 	s.resealBlobs()
 	s.reencryptPrograms()
 	s.reader.followSteps(s.reader.readSteps(rotationGuide, "Re-encrypt the data", "Disable the old version"), nil)

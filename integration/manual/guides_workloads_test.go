@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// This file has the workloads of TestGuidesLoseNothing: a function host, a guest's disk, credentials and secret, and programs under
+// This file has the workloads of TestGuidesLoseNothing: a function host, a guest's credentials and secret, and programs under
 // 'claviger run'. guides_test.go has the overview and the terms.
 
 // A guideItem is data or a key that a workload must keep.
@@ -148,31 +148,8 @@ func (s *guideSite) execStart(unit, options string) string {
 	if line == nil {
 		s.t.Fatalf("%s has no ExecStart", unit)
 	}
-	values := strings.NewReplacer("$OPTIONS", options, "$DEVICE", "disk.img", "/run/claviger-disk-%i", "disk.img", "%i", "data")
+	values := strings.NewReplacer("$OPTIONS", options, "$DEVICE", "disk.img", "%i", "data")
 	return s.inGuest(values.Replace(line[1]))
-}
-
-// diskItem is a guest's encrypted disk. Reading it boots the guest: its unit opens the disk, and then each timer of that unit fires.
-func (s *guideSite) diskItem() guideItem {
-	s.mustRun("truncate -s 20M disk.img")
-	s.mustRun("%s", s.inGuest("claviger disk format disk.img data"))
-	const unit = "claviger-disk@.service"
-	// Opening needs the device mapper. The command 'test' obtains the same key, and tries it on the header.
-	open := strings.NewReplacer("disk open", "disk test", " --retry", "").Replace(s.execStart(unit, ""))
-	timers := regexp.MustCompile(`(?m)^Wants=(\S+@)%i\.timer`).FindAllStringSubmatch(repo.ReadFile(s.t, "deploy/systemd/guest/"+unit), -1)
-	if len(timers) == 0 {
-		s.t.Fatalf("%s starts no timer", unit)
-	}
-	read := func() (guideReading, guideOutput) {
-		output := s.runCommand(open)
-		for _, timer := range timers {
-			if !output.failed {
-				s.runCommand(s.execStart(timer[1]+".service", "")) // a failure is ignored, because systemd would silently retry
-			}
-		}
-		return guideReading{}, output
-	}
-	return guideItem{name: "the disk", hasRecord: true, read: read}
 }
 
 // credentialItem is a key that a service obtains from the credentials unit, by its name alone.

@@ -35,5 +35,5 @@
 //
 // The cluster has one node and one approver, and never abandons a root that a signed statement has chosen. Stores are in files, and no
 // process is killed in the middle of a step. Functions are written in Go. Builds of earlier releases are imitated by their requests and
-// files. The attacker of a disk has only its current header, although an older header would let it keep reading.
+// files. Disks have no integrity protection, which needs the kernel.
 package modeltest

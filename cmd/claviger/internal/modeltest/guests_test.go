@@ -15,12 +15,10 @@ import (
 	"math"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 	"testing/synctest"
 	"time"
 
@@ -29,7 +27,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/guest"
-	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -365,109 +362,4 @@ func (t *transit) stealEntry(e entry, with stolenKey) string {
 	key := must(with.key.Expand(slices.Concat([]byte("claviger/transit/v1\x00"), raw[:saltSize]), 32))
 	text, _ := must(cipher.NewGCM(must(aes.NewCipher(key.Reveal())))).Open(nil, make([]byte, 12), raw[saltSize:], nil)
 	return string(text)
-}
-
-// cryptsetupWrapper lets a disk open without a device mapper. In place of a mapping, the real cryptsetup writes the volume key to DEVICE.key.
-const cryptsetupWrapper = `#!/bin/sh
-case " $* " in
-*" --test-passphrase "*) ;;
-*" open "*)
-	while [ $# -gt 2 ]; do
-		case $1 in --header) header=$2 ;; --key-slot) slot=$2 ;; --key-file) key=$2 ;; esac
-		shift
-	done
-	exec %[1]q luksDump --batch-mode --dump-volume-key --volume-key-file "$1.key" --key-slot "$slot" --key-file "$key" "$header" ;;
-esac
-exec %[1]q "$@"
-`
-
-func wrapCryptsetup(t *testing.T) {
-	t.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin")
-	real, err := exec.LookPath("cryptsetup")
-	if err != nil {
-		t.Skip("cryptsetup is not installed")
-	}
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "cryptsetup"), fmt.Appendf(nil, cryptsetupWrapper, real), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("PATH", dir) // without ssh-keygen, commands sign by themselves
-}
-
-// disk encrypts entries with the volume key of a LUKS2 header. A rekey does not change that key, which is a documented limit, so the
-// attacker gets only the current header.
-type disk struct {
-	baseProgram
-	volumeKey []byte // while it is open
-	counter   uint64 // of its header; 0 before it is formatted
-}
-
-func newDisk(wl *workload) program { return &disk{baseProgram: baseProgram{wl}} }
-
-func (d *disk) devicePath() string { return filepath.Join(d.wl.dir, "disk") }
-func (d *disk) stopProcesses()     { d.volumeKey = nil }
-
-func (d *disk) startInstance(int) (err error) {
-	if d.volumeKey != nil {
-		return nil
-	}
-	if d.counter == 0 {
-		failOnError(errors.Join(os.WriteFile(d.devicePath(), nil, 0o600), os.Truncate(d.devicePath(), luks.HeaderSize+1<<20)))
-		if _, err := d.wl.runInGuest("disk", "format", d.devicePath(), "data"); err != nil {
-			return err
-		}
-		d.counter = d.wl.w.liveVersions().Counter
-		d.checkSlot(api.Version{})
-	}
-	if _, err := d.wl.runInGuest("disk", "open", noWaiting, d.devicePath(), "data"); err != nil {
-		return err
-	}
-	d.volumeKey = must(os.ReadFile(d.devicePath() + ".key"))
-	return os.Remove(d.devicePath() + ".key")
-}
-
-func (d *disk) writeEntry(_ int, e *entry, _ bool) error {
-	err := d.startInstance(0)
-	e.sealed = encryptText(d.volumeKey, e.text)
-	return err
-}
-
-func (d *disk) readTexts(entries []entry) ([]string, error) {
-	err := d.startInstance(0)
-	return eachEntry(entries, func(e entry) (string, error) { return decryptText(d.volumeKey, e.sealed), err })
-}
-
-// declareMoved rekeys the disk, as the guest's timer does.
-func (d *disk) declareMoved(v api.Version) error {
-	if err := d.startInstance(0); err != nil {
-		return err
-	}
-	before := d.slotVersion()
-	if _, err := d.wl.runInGuest("disk", "rekey", "--same-policy", d.devicePath(), "data"); err != nil {
-		return err
-	}
-	d.counter = v.Counter
-	d.checkSlot(before)
-	return nil
-}
-
-func (d *disk) createBackup(file string) (backupFile, error) {
-	return backupFile{file: file, counter: d.counter}, exec.Command("/bin/cp", "--sparse=always", d.devicePath(), file).Run()
-}
-
-func (d *disk) restoreFrom(b backupFile) error {
-	d.counter = b.counter
-	failOnError(errors.Join(os.Mkdir(d.wl.dir, 0o700), exec.Command("/bin/cp", b.file, d.devicePath()).Run()))
-	return d.startInstance(0)
-}
-
-func (d *disk) stealEntry(e entry, with stolenKey) string {
-	ctx := d.wl.w.callContext()
-	h := must(luks.Read(d.devicePath()))
-	defer h.Close()
-	v := must(h.Check(ctx))
-	if v.Test(ctx, v.Slots[0], with.key) != nil {
-		return ""
-	}
-	return e.text
 }

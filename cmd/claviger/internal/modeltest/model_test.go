@@ -42,7 +42,7 @@ var rareSequences = map[string]string{
 	countStep + "retire-gone-lost":                   "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
 	countStep + "key-moved-all-asked":                "write run; rotate; disable 1; read run; key-moved-all-asked",
 	countStep + "restore-again":                      "write map; recover-from-copy; repair; write map; restore-again",
-	countStep + "disk-timer":                         "write disk; recover; disk-timer disk",
+	countStep + "copy-disk":                          "write disk; recover; copy-disk disk",
 	countStep + "swap-record":                        "write appkey; swap-record appkey",
 	countStep + "replay-record":                      "write recordrun; rotate; moved recordrun; replay-record recordrun",
 	countStep + "delete-record":                      "write appkey; rotate; moved appkey; delete-record appkey",

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -52,7 +51,7 @@ func (d *disk) slotVersion() api.Version {
 	return slots[0].Version
 }
 
-// checkSlot checks the fourth property after a disk was formatted or rekeyed. A disk also never moves to an older root.
+// checkSlot checks the fourth property after a disk was formatted or copied. A disk also never moves to an older root.
 func (d *disk) checkSlot(before api.Version) {
 	now := d.slotVersion()
 	want := max(before.Generation, d.wl.w.rootOf(now.Counter))
@@ -87,8 +86,8 @@ func TestSecondRestoreLosesNoData(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
 	texts := []string{
-		"write disk; copy-node; recover-from-copy; disk-timer disk; restore-again",
-		"write disk; copy-node; recover-from-copy; repair; rotate; disk-timer disk; restore-again",
+		"write disk; copy-node; recover-from-copy; copy-disk disk; restore-again",
+		"write disk; copy-node; recover-from-copy; repair; rotate; copy-disk disk; restore-again",
 		"recover; rotate; copy-node; recover-from-copy; repair; write disk; write sealer; write appseal; restore-again",
 	}
 	for _, kind := range workloadKinds {
@@ -136,24 +135,24 @@ func (wl *workload) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
 // formatAsReleased formats the disk as release 0.10.0 did.
 func (d *disk) formatAsReleased() {
 	ctx := d.wl.w.callContext()
-	failOnError(errors.Join(os.WriteFile(d.devicePath(), nil, 0o600), os.Truncate(d.devicePath(), luks.HeaderSize+1<<20)))
+	createEmptyDisk(d.devicePath())
 	key, reply := d.wl.keyOfNewestRoot()
-	h := must(luks.Format(ctx, d.devicePath(), luks.Binding{ClusterID: reply.ClusterID, Constraint: reply.Constraint, Name: reply.Name, Purpose: reply.Purpose, Version: reply.Version}, key, false))
+	h := must(luks.Format(ctx, d.devicePath(), luks.Binding{ClusterID: reply.ClusterID, Constraint: reply.Constraint, Name: reply.Name, Purpose: reply.Purpose, Version: reply.Version}, key, luks.Layout{}))
 	defer h.Close()
 	failOnError(must(h.Check(ctx)).Finish(ctx))
 	d.counter = reply.Version.Counter
 }
 
-// rekeyTo runs 'disk rekey', and checks the version that then opens the disk.
-func (d *disk) rekeyTo(want string, flags ...string) {
-	must(d.wl.runInGuest(append([]string{"disk", "rekey", d.devicePath(), "data"}, flags...)...))
+// copyTo copies the disk, and checks the version that opens the new one.
+func (d *disk) copyTo(want string, flags ...string) {
+	failOnError(d.replaceByCopy(flags...))
 	if got := versionText(d.slotVersion()); got != want {
-		failOnError(fmt.Errorf("disk rekey %s has left version %s, want %s", flags, got, want))
+		failOnError(fmt.Errorf("the copy %s has version %s, want %s", flags, got, want))
 	}
 	must(d.wl.runInGuest("disk", "test", d.devicePath(), "data"))
 }
 
-func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
+func TestCopyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
 	inWorld(t, "disk", func(w *world, wl *workload) {
@@ -161,18 +160,17 @@ func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
 		w.recoverFrom(w.past.last, true)
 		w.repairLoss(false)
 		d.formatAsReleased()
-		d.rekeyTo("2.1", "--same-policy")
-		d.rekeyTo("2.1")
+		d.copyTo("2.1")
 		w.rotateKeys() // it stays on root 1, because the recovery has lost entries
-		d.rekeyTo("2.2", "--same-policy")
+		d.copyTo("2.2")
 		w.recoverAll()
-		d.rekeyTo("2.2", "--same-policy")
+		d.copyTo("2.2")
 		w.rotateKeys()
-		d.rekeyTo("3.3", "--same-policy")
+		d.copyTo("3.3")
 	})
 }
 
-func TestOnlyAPersonMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
+func TestOnlyACopyMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
 	inWorld(t, "disk", func(w *world, wl *workload) {
@@ -180,10 +178,14 @@ func TestOnlyAPersonMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
 		wl.ownBuild = 1
 		d.formatAsReleased()
 		w.recoverAll()
-		d.rekeyTo("1.1", "--same-policy")
-		d.rekeyTo("2.1")
+		failOnError(d.startInstance(0))
+		if got := versionText(d.slotVersion()); got != "1.1" {
+			failOnError(fmt.Errorf("a boot has left version %s, want 1.1", got))
+		}
+		d.copyTo("2.1")
+		image := wl.keyConstraint()
 		wl.ownBuild = 0
-		d.rekeyTo("2.1") // it now belongs to the policy, whose version has root 1
+		d.copyTo("2.1", "--from", image) // it now belongs to the policy, whose version has root 1
 	})
 }
 

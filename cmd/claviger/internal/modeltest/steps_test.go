@@ -55,7 +55,7 @@ var stepKinds = []stepKind{
 	{name: "rotate", weight: 5, then: []string{"moved", "key-moved", "write"}, always: true, ofAll: (*world).rotateKeys},
 	{name: "moved", weight: 4, then: afterMove, always: true, after: "rotate", ofWorkload: func(wl *workload) bool { return wl.reencryptEntries(false) }},
 	{name: "key-moved", weight: 2, then: afterMove, after: "rotate", ofWorkload: func(wl *workload) bool { return wl.reencryptEntries(true) }},
-	{name: "disk-timer", weight: 6, always: true, after: "write", only: isDisk, ofWorkload: func(wl *workload) bool { return wl.reencryptEntries(false) }},
+	{name: "copy-disk", weight: 6, always: true, after: "write", only: isDisk, ofWorkload: func(wl *workload) bool { return wl.reencryptEntries(false) }},
 	{name: "key-moved-too-early", weight: 1, after: "rotate", ofWorkload: (*workload).signMovedTooEarly},
 	{name: "key-moved-all-asked", weight: 1, always: true, after: "disable", ofAll: func(w *world) bool {
 		return w.asApprover("key", "moved", policyName, "--all-asked", "--key-version", fmt.Sprint(w.liveVersions().Counter)) == nil

@@ -66,6 +66,8 @@ type world struct {
 	logf    func(string, ...any)
 	numbers int // how many names newName has returned
 
+	replacedDisks map[string]bool // the UUIDs of disks that were copied to a new one
+
 	kind        enclave.Kind // of apps and the agent; see imageOf
 	nodes       *simcluster.Cluster
 	adminClient *client.Client // has no TEE, like an operator's machine
@@ -86,6 +88,7 @@ type builds struct{ oldest, newest int }
 
 func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *world {
 	w := &world{t: t, dir: t.TempDir(), counts: done, logf: logf, builds: builds{1, 1}, past: history{roots: map[uint64]uint64{}}}
+	w.replacedDisks = map[string]bool{}
 	if logf == nil {
 		w.logf = func(string, ...any) {}
 	}
@@ -329,7 +332,7 @@ func (w *world) listHolders() []api.PolicyHolder {
 	for _, h := range holders {
 		w.logf("holder %s:%s needs version %d.%d; refused: %v", h.Kind, h.Name, h.Generation, h.Counter, h.Wanted)
 	}
-	return holders
+	return slices.DeleteFunc(holders, w.isOfReplacedDisk)
 }
 
 func tomorrowsDate() string { return time.Now().AddDate(0, 0, 1).Format(time.DateOnly) }
