@@ -70,12 +70,13 @@ func (g *Guest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.Vie
 	if err != nil {
 		return err
 	}
-	d, err := g.policyDocument(approver)
+	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1"}
+	text, err := g.creatingStatement(v.Now.ClusterID, approver, image.Recommended())
 	if err != nil {
 		return err
 	}
-	statement := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
-	text, err := statement.Marshal()
+	// Up to 0.14.0, the entry lacked RTMR0. A guest's disk opens only under the policy that it was formatted with.
+	earlierText, err := g.creatingStatement(v.Now.ClusterID, approver, image.Constraint())
 	if err != nil {
 		return err
 	}
@@ -86,17 +87,16 @@ func (g *Guest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.Vie
 	if err != nil {
 		return err
 	}
-	if id != govern.Hash(text) { // a policy's ID is the hash of the statement that created it
+	if id != govern.Hash(text) && id != govern.Hash(earlierText) { // a policy's ID is the hash of the statement that created it
 		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
 	g.Policy = "POLICY:" + id.String()
 	return nil
 }
 
-// policyDocument returns a policy that allows the guest's image, and certificates for devDomain.
-func (g *Guest) policyDocument(approver ssh.Signer) (*govern.Document, error) {
-	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1"}
-	c, err := userinput.ParseConstraint("the image", strings.TrimSuffix(image.Recommended(), " SEC:STALE"))
+// creatingStatement returns the text that creates a policy which allows a constraint, and certificates for devDomain.
+func (g *Guest) creatingStatement(cluster api.ID, approver ssh.Signer, constraint string) ([]byte, error) {
+	c, err := userinput.ParseConstraint("the image", strings.TrimSuffix(constraint, " SEC:STALE"))
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,12 @@ func (g *Guest) policyDocument(approver ssh.Signer) (*govern.Document, error) {
 		Certificates: &govern.Certificates{DNS: []string{devDomain}},
 		Approvers:    govern.Approvers{Threshold: 1, Keys: []string{PublicLine(approver)}},
 	}
-	return d.Normal()
+	d, err = d.Normal()
+	if err != nil {
+		return nil, err
+	}
+	statement := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: cluster, Document: d}
+	return statement.Marshal()
 }
 
 // grantDomain allows the development team to use devDomain in certificates. It creates the team if necessary.
