@@ -8,11 +8,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
 )
 
 const (
-	backupGuide    = "how-to/backups.md"
-	diskIsRekeyed  = `Finished claviger-disk-rekey@data`
+	copySection    = "Move to a new disk"
 	rehearsalImage = "../rehearsal/out-dev"
 )
 
@@ -41,54 +43,50 @@ func (c *composeSite) runDiskCopy(prefix string) {
 // backUpDisk copies the disk of the stopped guest.
 func (c *composeSite) backUpDisk() { c.runDiskCopy("rsync ") }
 
-// rotationCommand returns a command of the guide for version 2 of the development policy.
-func (c *composeSite) rotationCommand(verb string) string {
+// copyCommand returns a command of the guide's section on a new disk, for the development policy.
+func (c *composeSite) copyCommand(prefix string) string {
 	c.t.Helper()
+	firstBuild := sim.Image{Kind: enclave.TDX, Name: composeMachine, Version: "1"}.Recommended()
 	values := strings.NewReplacer(
 		"acme/notes", "dev/notes",
-		"--key-version 1", "--key-version 2",
+		"OLD_BUILD", strings.TrimSuffix(firstBuild, " SEC:STALE"),
 		" --cluster cluster.json --key ~/alice", devApprover,
 	)
-	return values.Replace(c.guideCommand(backupGuide, "Disable a guest's old key version", "claviger key "+verb+" "))
+	return values.Replace(c.guideCommand(composeGuide, copySection, prefix))
 }
 
-// diskHolder waits until the guest's timer has rekeyed its disk, and returns the holder that the console shows.
+// revokeAndRotate replaces version 1 of the image with the one that a command would boot. The revocation comes first, because a policy
+// of an earlier release takes no further build while it has an entry without RTMR0.
+func (c *composeSite) revokeAndRotate(up string) {
+	c.runAsUser(c.copyCommand("claviger policy revoke "))
+	c.runAsUser(mustFind(c.t, c.runAsUser("! "+up+" 2>&1"), `(claviger policy allow .*)`))
+	c.runAsUser(c.copyCommand("claviger key rotate "))
+}
+
+// diskHolder returns the holder that the console shows.
 func (m *machine) diskHolder() string {
 	m.t.Helper()
-	m.waitFor(diskIsRekeyed)
-	return m.waitFor(`holder +(disk:\S+/[0-9a-f]{8})`)[1]
+	return m.waitFor(`holder +(disk:\S+/[0-9a-f]{8}\S*)`)[1]
 }
 
-// rehearseAndRetire rotates from version 2 to 3 while the live guest runs, and rehearses the backup from before the update.
-// The copy reaches version 3 first, which must not free the version of the live disk.
-func (c *composeSite) rehearseAndRetire(live *machine) {
-	liveHolder := live.diskHolder()
-	c.runAsUser(c.rotationCommand("rotate"))
-	copyHolder := c.rehearseBackup()
-	if copyHolder == liveHolder {
-		c.t.Fatalf("the copy and the live disk share the holder %s", liveHolder)
-	}
-
-	mustFind(c.t, c.runAsUser(c.rotationCommand("inventory")), `(needed by `+regexp.QuoteMeta(liveHolder)+`, version 2)`)
-
-	live.expectInShell("systemctl start claviger-disk-rekey@data", "") // as its timer does a day later
-	mustFind(c.t, c.runAsUser(c.rotationCommand("inventory")), `(needed by `+regexp.QuoteMeta(liveHolder)+`, version 3)`)
-	live.powerOff()
-	c.backUpDisk()
-	c.runAsUser(c.rotationCommand("disable"))
-	retire := "claviger key retire dev/notes --key-version 2 --lose-data-unsafe" + devApprover
-	mustFind(c.t, c.runAsUser(retire), `(The change has been applied)`)
-
-	live = c.runGuestUp("retirement", "claviger guest up --image-version 2")
+// copyDiskAndRetire moves to a disk that is only as much larger as the guide demands, backs it up, and ends the earlier key version.
+func (c *composeSite) copyDiskAndRetire() {
+	c.runCommand(c.copyCommand("mv "))
+	c.runCommand("truncate --size 1127M " + dataDisk)
+	m := c.runGuestUp("copy", "claviger guest up --image-version 2")
+	m.waitFor(diskIsCopied)
 	c.expectNote(4, "http://localhost:8080")
-	if holder := live.diskHolder(); holder != liveHolder {
-		c.t.Errorf("after a reboot, the live disk has the holder %s, want %s", holder, liveHolder)
-	}
-	live.powerOff()
+	holder := m.diskHolder()
+	m.powerOff()
+	c.backUpDisk()
+	mustFind(c.t, c.runAsUser(c.copyCommand("claviger key inventory ")), `(needed by `+regexp.QuoteMeta(holder)+`, version 2)`)
+	c.runAsUser(c.copyCommand("claviger key disable "))
+	retire := "claviger key retire dev/notes --key-version 1 --lose-data-unsafe" + devApprover
+	mustFind(c.t, c.runAsUser(retire), `(The change has been applied)`)
 }
 
-// rehearseBackup boots the backup in a second VM, checks its rows, and returns its holder.
-func (c *composeSite) rehearseBackup() string {
+// rehearseBackup boots the backup from before the update in a second VM, beside the live guest. Each must have a holder of its own.
+func (c *composeSite) rehearseBackup(live *machine) {
 	c.runDiskCopy("put_disk monday.raw 21")
 	c.runScript(`ln -s "$PWD/out-dev/claviger.raw" ` + rehearsalImage + `
 		ip tuntap add rehearsal mode tap; ip link set rehearsal mtu 1460 master site up`)
@@ -98,13 +96,17 @@ func (c *composeSite) rehearseBackup() string {
 	card := "tap,model=virtio-net-pci,script=no,downscript=no,ifname=rehearsal,mac=" + macAddress(c.machineNumber("rehearsal"))
 	m := c.runGuestUp("rehearsal", fmt.Sprintf("%q ../rehearsal --name notes --image-version 2 --port 8090:8080 -- -smp 2 -nic %s", boot, card))
 	c.expectNote(3, "http://localhost:8090")
-	holder := m.diskHolder()
-	m.waitFor(`disk/data, version 1\.3,`)
 	m.cutPower()
-	return holder
+	if m.diskHolder() == live.diskHolder() {
+		c.t.Fatalf("the backup and the live disk share the holder %s", live.diskHolder())
+	}
+	inventory := c.runAsUser(c.copyCommand("claviger key inventory "))
+	for _, guest := range []*machine{live, m} {
+		mustFind(c.t, inventory, `(needed by `+regexp.QuoteMeta(guest.diskHolder())+`, version 1; NO INTEGRITY)`)
+	}
 }
 
-// destroyAndRestoreDisk replaces the live disk with the backup from before its fourth visit. bootProduction then counts that visit again.
+// destroyAndRestoreDisk replaces the live disk with its backup.
 func (c *composeSite) destroyAndRestoreDisk() {
 	c.runCommand("rm out-dev/data.raw")
 	c.runDiskCopy("put_disk monday.raw 20")

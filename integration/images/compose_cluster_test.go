@@ -47,7 +47,7 @@ func (c *composeSite) restoreCluster() {
 func (c *composeSite) createDiskWithFirstRelease() {
 	release := cachedRelease(c.t, firstComposeRelease)
 	c.runScript(fmt.Sprintf("cp -R %q/examples/compose ../earlier; sed -i 's,image: ,&%s/,' ../earlier/compose.yaml", release, c.registry))
-	m := c.runGuestUp("earlier-release", release+"/claviger guest up ../earlier --name notes")
+	m := c.runGuestUp("earlier-release", release+"/claviger guest up ../earlier --name notes --disk-size 1")
 	m.expectInShell("claviger version | grep -cF 0.11.0", "1")
 	c.expectNote(1, fmt.Sprintf("--data %q http://localhost:8080", exampleNote))
 	// A power failure during the first start would leave a regular file, which the next boot must replace.

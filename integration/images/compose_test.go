@@ -34,7 +34,7 @@ type composeSite struct {
 }
 
 // TestComposeGuest takes examples/compose from the first 'guest up' to a production image. From the second boot on, the data
-// disk is one that release 0.11.0 has created. It must keep its rows through an update, the rehearsal of a backup, a retirement,
+// disk is one that release 0.11.0 has created. It must keep its rows through an update, the rehearsal of a backup, a copy, a retirement,
 // a restore of the disk and a restore of the cluster.
 func TestComposeGuest(t *testing.T) {
 	testtier.Release(t)
@@ -48,7 +48,9 @@ func TestComposeGuest(t *testing.T) {
 	c.rebootAndProbe()
 	c.backUpDisk()
 	live := c.updateAndRotate()
-	c.rehearseAndRetire(live)
+	c.rehearseBackup(live)
+	live.powerOff()
+	c.copyDiskAndRetire()
 	c.destroyAndRestoreDisk()
 	c.addServices()
 	c.buildProductionTwice()
@@ -86,18 +88,25 @@ func (c *composeSite) runAsUser(command string) string {
 func (c *composeSite) runGuestUp(occasion, command string) *machine {
 	m := c.startGuest(occasion, c.prelude+"exec "+command)
 	m.waitFor(webIsReady)
-	c.addToTranscript("# %s: ready after %v, with the load averages %s", occasion, m.timeSinceBoot(), strings.Fields(readFile(c.t, "/proc/loadavg"))[:3])
+	c.addToTranscript("# %s: ready after %v, with the load averages %s", occasion, m.timeSinceBoot(), loadAverages(c.t))
 	return m
 }
 
-// expectInShell runs a command in the root shell of a development image, and compares the words that it prints.
-func (m *machine) expectInShell(command, want string) {
+func loadAverages(t *testing.T) []string { return strings.Fields(readFile(t, "/proc/loadavg"))[:3] }
+
+// runInShell runs a command in the root shell of a development image, and returns the words that it prints.
+func (m *machine) runInShell(command string) string {
 	m.t.Helper()
 	mark := rand.Text()
 	m.typeIn(fmt.Sprintf("echo $({ %s; } 2>&1 </dev/null) END | systemd-cat -t %s\n", command, mark))
 	got := strings.TrimSpace(m.waitFor(mark + `\[\d+\]: (.*)END`)[1])
 	m.site.addToTranscript("guest# %s\n%s", command, got)
-	if got != want {
+	return got
+}
+
+func (m *machine) expectInShell(command, want string) {
+	m.t.Helper()
+	if got := m.runInShell(command); got != want {
 		m.t.Errorf("%s has printed %q, want %q", command, got, want)
 	}
 }
@@ -191,11 +200,10 @@ func (c *composeSite) expectOpenPorts(published ...string) {
 // updateAndRotate takes the new version of one container as a new build, and revokes the old build. It returns the running guest.
 func (c *composeSite) updateAndRotate() *machine {
 	const update = "claviger guest up --update --image-version 2"
-	c.runAsUser(mustFind(c.t, c.runAsUser("! "+update+" 2>&1"), `(claviger policy allow .*)`))
-	oldBuild := mustFind(c.t, readFile(c.t, filepath.Join(c.logFolder(), "first.log")), `the simulated build (TD:[\w: ]+)`)
-	c.runAsUser("claviger policy revoke dev/notes " + oldBuild + devApprover)
-	c.runAsUser("claviger key rotate dev/notes" + devApprover)
+	c.revokeAndRotate(update)
 	m := c.runGuestUp("update", update)
+	m.waitFor(`has no integrity protection`)
+	m.waitFor(`has key version 1, but the policy has version 2`)
 	m.expectInShell("claviger here 2>&1 | grep -c '^id of machine'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
 	m.expectInShell("for route in unseal outdated; do "+callAgent+"$route/notes </srv/sealed; done", "two chairs true")
@@ -262,9 +270,9 @@ func (c *composeSite) bootProduction() {
 	m.waitFor(`service web started`)
 	guest := c.addressOf(composeMachine)
 	c.retryScript("timeout 5 bash -c '</dev/tcp/" + guest + "/8443'")
-	c.expectNote(4, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
+	c.expectNote(5, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
 	c.expectOpenPorts("8443")
-	c.expectNote(5, "http://"+guest+":8081") // through nginx
+	c.expectNote(6, "http://"+guest+":8081") // through nginx
 	m.waitFor(`service www-git (completed|failed)`)
 	c.readProductionLogs()
 	m.cutPower()

@@ -5,9 +5,10 @@
 //	CLAVIGER_IMAGES=/var/tmp/images CLAVIGER_TEST_ALL=1 go test -v -timeout 60m -run NAME ./integration/images
 //
 // With -args -walk.parts=wave, TestImagesFromBootstrapToRestore runs only that part after the bootstrap.
+// With -args -disk.parts=check,measure, TestDiskCopy runs only those parts, on the disks that its last run has left.
 //
 // The tests need root, and skip without $CLAVIGER_IMAGES. That folder also gets the consoles of all machines, below logs.
-// TestComposeGuest also needs the git history, from which it builds an earlier release.
+// TestComposeGuest and TestDiskCopy also need the git history, from which they build earlier releases.
 //
 // Each test has a network namespace of its own, which no packet can leave. Its DHCP server answers as Google's does, with a mask of 32
 // bits and routes in option 121. Machines in the shape of EC2 get the answers of a VPC. 'claviger guest' builds inside such a

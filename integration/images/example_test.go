@@ -63,7 +63,7 @@ func (m *machine) requestNote(command int) {
 	mustFind(m.t, m.site.runCommand(commandsOf(m.t, guestGuide, "4. Store a note")[command]), "^("+exampleNote+")\n$")
 }
 
-// TestExampleGuest follows the guide, and reads a row back after a reboot, an image update and a rotation.
+// TestExampleGuest follows the guide, and reads a row back after a reboot, an image update and a copy to a new key.
 func TestExampleGuest(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)
@@ -86,18 +86,20 @@ func TestExampleGuest(t *testing.T) {
 		printf '[Service]\nExecStartPre=-claviger disk test disk private-log/\nExecStart=cat /private-log\n[Install]\nWantedBy=multi-user.target\n' >etc/systemd/system/broken.service`, "--with norandmaps")
 	s.runScript("mv update/out/claviger.raw notes/out-dev")
 	s.runAfter(onDev, "claviger key rotate dev/notes"+devApprover)
+	s.runCommand("cd notes/out-dev; mv data.raw previous.raw") // the script makes a new disk of the same size
 	m := s.bootExample("update", "")
 	s.runAfter(onDev, m.waitFor(`(claviger policy allow .*) --key KEY`)[1]+devApprover)
 	m.requestNote(1)
 	m.waitFor(`Contacted time server 10.0.2.2`)
 	m.waitFor(`broken.service: Main process exited, code=exited, status=1`)
-	m.waitFor(`Finished claviger-disk-rekey@data`)
+	m.waitFor(diskIsCopied)
 	m.cutPower()
 	if strings.Contains(m.readConsole(), "private-log") {
 		t.Error("a service's log is on the console of a production image")
 	}
 
 	s.runAfter(onDev, "claviger key disable dev/notes --key-version 1"+devApprover)
+	s.runCommand("rm notes/out-dev/previous.raw")
 	m = s.bootExample("rotation", "")
 	m.requestNote(1)
 	m.cutPower()
@@ -121,11 +123,10 @@ func (s *site) bootDevelopmentImage() {
 
 	// 'claviger guest up' takes over the disk that the scripts have made.
 	up := commandsOf(s.t, guestGuide, "3. Build and boot a development image")[0]
-	m = s.startGuest("reboot", s.buildPrelude()+up+" --disk-size 2")
+	m = s.startGuest("reboot", s.buildPrelude()+up)
 	m.requestNote(1)
 	// The next image must cope with files whose owner has another number.
-	m.typeIn("df -h /srv | systemd-cat; systemctl stop postgresql; chown -R 4242:4242 /var/lib/postgresql; poweroff\n")
-	m.waitFor(`/dev/mapper/data +2.0G`)
+	m.typeIn("systemctl stop postgresql; chown -R 4242:4242 /var/lib/postgresql; poweroff\n")
 	m.waitFor(`reboot: Power down`)
 	m.cutPower()
 }

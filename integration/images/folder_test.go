@@ -26,7 +26,7 @@ func TestGuestFolder(t *testing.T) {
 		"rm files/etc/claviger/cluster.json":                                          "could not obtain keys",
 		"rm files/etc/claviger/cluster.json; echo allow = guest.yaml >image.conf":     "staged",
 		"echo disk_options = --typo >image.conf":                                      "correct disk_options",
-		"echo disk_options = --integrity --key disk/b --mkfs ext4 >image.conf":        `rekey@data.service.d/image.conf:Environment="OPTIONS=--key disk/b"`,
+		"echo disk_options = --integrity --key disk/b --mkfs ext4 >image.conf":        `disk@data.service.d/image.conf:Environment="OPTIONS=--integrity --key disk/b `,
 		"ln -s ../../image.conf files/etc/a":                                          "Replace the link with a copy",
 		"ln -s /dev/null files/a; ln -s ../a files/etc/b; ln -s ../usr/c files/etc/c": "staged",
 	} {

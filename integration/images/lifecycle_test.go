@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -52,13 +51,6 @@ func TestImagesFromBootstrapToRestore(t *testing.T) {
 	part("update", w.updateNodes)
 	part("recovery", w.recoverFromDisks)
 	part("restore", w.restoreFromSnapshot)
-}
-
-func (w *lifecycle) runTimed(part string, run func()) {
-	began := time.Now()
-	w.addToTranscript("\n## %s", part)
-	run()
-	w.addToTranscript("# the part %s took %v", part, time.Since(began).Round(time.Second))
 }
 
 func (w *lifecycle) bootstrapCluster() {

@@ -185,6 +185,13 @@ func (s *site) addToTranscript(format string, args ...any) {
 	must(s.t, err)
 }
 
+func (s *site) runTimed(part string, run func()) {
+	began := time.Now()
+	s.addToTranscript("\n## %s", part)
+	run()
+	s.addToTranscript("# the part %s took %v", part, time.Since(began).Round(time.Second))
+}
+
 // retryScript repeats a script until it succeeds.
 func (s *site) retryScript(script string) string {
 	s.t.Helper()

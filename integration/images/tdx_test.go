@@ -22,6 +22,7 @@ func readTDXDevices(t *testing.T, h hardware, dir, tap, mac string) []string {
 	const needsTDX = `^qemu-system-x86_64 +-accel kvm -cpu host -machine confidential-guest-support=\S+ +-object '\S+'`
 	args := strings.Fields(mustFind(t, readTDXUnit(t, "ExecStart"), needsTDX+`(.*)`))
 	standIns := strings.NewReplacer(
+		"previous.raw", emptyDisk(t, 0),
 		"../OVMF.fd", "/usr/share/ovmf/OVMF.fd",
 		"claviger.efi", h.tdxKernel,
 		"claviger.raw", h.image,
