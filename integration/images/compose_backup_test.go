@@ -46,7 +46,7 @@ func (c *composeSite) backUpDisk() { c.runDiskCopy("rsync ") }
 // copyCommand returns a command of the guide's section on a new disk, for the development policy.
 func (c *composeSite) copyCommand(prefix string) string {
 	c.t.Helper()
-	firstBuild := sim.Image{Kind: enclave.TDX, Name: composeMachine, Version: "1"}.Recommended()
+	firstBuild := sim.Image{Kind: enclave.TDX, Name: composeMachine, Version: "1"}.Constraint() // as earlier releases have allowed it
 	values := strings.NewReplacer(
 		"acme/notes", "dev/notes",
 		"OLD_BUILD", strings.TrimSuffix(firstBuild, " SEC:STALE"),
