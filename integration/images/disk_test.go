@@ -26,6 +26,7 @@ const (
 	releaseWithoutIntegrity = "6db7048e" // 0.14.0
 	dataDisk                = "out-dev/data.raw"
 	previousDisk            = "out-dev/previous.raw"
+	oneProcessor            = " --vcpus 1" // on a busy host, two emulated processors mostly wait for each other
 	servicesAreUp           = `all services are up`
 	diskIsCopied            = `copied from \S+, which you can now detach`
 )
@@ -46,6 +47,7 @@ func TestDiskCopy(t *testing.T) {
 		name string
 		run  func()
 	}{
+		{"folder", d.describeDatabase},
 		{"earlier", d.useEarlierRelease},
 		{"rotate", d.prepareCopy},
 		{"format", d.interruptFormat},
@@ -70,7 +72,7 @@ func runsDiskPart(name string) bool {
 
 func (d *diskSite) enterWorkFolder() {
 	work := filepath.Join(cacheFolder(d.t), "work", d.t.Name())
-	if runsDiskPart("earlier") {
+	if runsDiskPart("folder") {
 		must(d.t, os.RemoveAll(work))
 	}
 	d.dir = filepath.Join(work, "notes")
@@ -100,14 +102,16 @@ func (m *machine) installScript(name, file string) {
 	m.typeIn(fmt.Sprintf("echo %s | base64 -d >/run/%s; %[2]s() { bash /run/%[2]s \"$@\"; }\n", text, name))
 }
 
-// useEarlierRelease fills a database on a disk of 0.14.0, where the host can change a row.
-func (d *diskSite) useEarlierRelease() {
-	release := cachedRelease(d.t, releaseWithoutIntegrity)
+func (d *diskSite) describeDatabase() {
 	registry := d.serveInSite(imagetest.NewRegistry())
 	d.pushImage(registry, "postgres:17", "1")
 	d.runScript(fmt.Sprintf(`cp -RT %q/examples/compose .
-		sed -i '/^  web:/,/^$/d; /^  cache:/,/^$/d; /^  visits:/d; s,image: ,&%s/,' compose.yaml`, release, registry))
-	m := d.bootDatabase("earlier-release", release+"/claviger guest up --disk-size 1")
+		sed -i '/^  web:/,/^$/d; /^  cache:/,/^$/d; /^  visits:/d; s,image: ,&%s/,' compose.yaml`, cachedRelease(d.t, releaseWithoutIntegrity), registry))
+}
+
+// useEarlierRelease fills a database on a disk of 0.14.0, where the host can change a row.
+func (d *diskSite) useEarlierRelease() {
+	m := d.bootDatabase("earlier-release", cachedRelease(d.t, releaseWithoutIntegrity)+"/claviger guest up --disk-size 1"+oneProcessor)
 	m.expectInShell("claviger version | grep -cF 0.14.0", "1")
 	m.expectInShell("check fill_database", "")
 	mustFind(d.t, d.readWithFlippedBit(m), `(page verification failed.* wrong row)$`)
@@ -144,7 +148,7 @@ func (d *diskSite) dumpVolumeKey(disk string, version int) []byte {
 
 // upCommand is the guide's command for the copy, with the new build and a disk of twice the size.
 func (d *diskSite) upCommand() string {
-	return strings.Replace(d.copyCommand("claviger guest up "), "--disk-size 5", "--disk-size 2", 1) + " --image-version 2"
+	return strings.Replace(d.copyCommand("claviger guest up "), "--disk-size 5", "--disk-size 2", 1) + " --image-version 2" + oneProcessor
 }
 
 func (d *diskSite) prepareCopy() {
