@@ -200,12 +200,17 @@ const certificateDir = "tls"
 // fillCertificate generates a key, obtains a certificate for it, and adds both and the CA bundle to the program's files.
 func (sess *session) fillCertificate(ctx context.Context, d *delivery) error {
 	var got *svid.SVID
+	var asked time.Time
 	err := sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		asked = time.Now()
 		got, err = svid.Get(ctx, sess.client, sess.policy)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("certificate: %w", err)
+	}
+	if err := d.addCertificate(got, asked); err != nil {
+		return err
 	}
 
 	leaf := got.Chain[0]
@@ -213,6 +218,13 @@ func (sess *session) fillCertificate(ctx context.Context, d *delivery) error {
 	sess.warn(fmt.Sprintf(
 		"the certificate for %s expires at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
 		strings.Join(names, ", "), leaf.NotAfter.UTC().Format(time.RFC3339)))
+	return nil
+}
+
+func (d *delivery) addCertificate(got *svid.SVID, asked time.Time) error {
+	if err := got.CheckClock(time.Now(), time.Since(asked)); err != nil {
+		return fmt.Errorf("certificate: %w", err)
+	}
 	return errors.Join(
 		d.addFile(certificateDir+"/key.pem", got.KeyPEM()),
 		d.addFile(certificateDir+"/cert.pem", got.ChainPEM()),

@@ -28,7 +28,6 @@ const (
 	bundleInterval = 10 * time.Second // between two requests for the CAs, if the agent's poll has no change tag
 	minRetryWait   = 250 * time.Millisecond
 	maxRetryWait   = 30 * time.Second
-	maxClockLag    = time.Hour // how far the guest's wall clock may be behind the cluster's
 )
 
 // ErrNames means that the cluster allows the guest, but refuses the DNS names in its policy.
@@ -183,7 +182,7 @@ func (s *Source) renew(ctx context.Context) error {
 
 	if err := s.checkClock(got); err != nil {
 		s.setState(nil, err, time.Time{})
-		if time.Since(got.asked) < maxClockLag/4 { // try it again for a while, because renewals count against a quota
+		if time.Since(got.asked) < svid.MaxClockLag/4 { // try it again for a while, because renewals count against a quota
 			s.pending = got
 		}
 		s.scheduleRetry(ctx, err)
@@ -208,13 +207,9 @@ func (s *Source) renew(ctx context.Context) error {
 	return nil
 }
 
-// checkClock compares the guest's wall clock with the cluster's time, which is a certificate's time of issue plus the time since.
-// Programs check their peers' certificates by the wall clock, so a host that sets it back could revive that of a revoked build.
 func (s *Source) checkClock(c *issued) error {
-	clusterTime := c.Chain[0].NotAfter.Add(time.Since(c.asked) - c.Lifetime)
-	if lag := clusterTime.Sub(s.wallClock()); lag > maxClockLag {
-		return fmt.Errorf("%w: this guest's clock is %s behind the cluster's, so its programs would accept expired certificates; set the clock",
-			agent.ErrAway, lag.Round(time.Minute))
+	if err := c.CheckClock(s.wallClock(), time.Since(c.asked)); err != nil {
+		return fmt.Errorf("%w: %w", agent.ErrAway, err)
 	}
 	return nil
 }

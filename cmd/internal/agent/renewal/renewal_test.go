@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/cmd/internal/agent/svid"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -49,7 +50,7 @@ func (d *sourceRunner) awaitChange() (State, time.Duration) {
 }
 
 func TestRenewalByElapsedTime(t *testing.T) {
-	for _, clock := range []time.Duration{0, maxClockLag - time.Minute, -1000 * time.Hour} {
+	for _, clock := range []time.Duration{0, svid.MaxClockLag - time.Minute, -1000 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			f := agenttest.NewFake()
 			f.Change(func(s *state) { s.Clock = clock })
@@ -90,7 +91,7 @@ func TestClockFarBehindGetsNoCertificate(t *testing.T) {
 			t.Errorf("%d certificates were issued during the wait, want 1", issued)
 		}
 
-		behind.Store(int64(maxClockLag + time.Minute))
+		behind.Store(int64(svid.MaxClockLag + time.Minute))
 		if now, took := d.awaitChange(); now.SVID != nil || took > statusInterval || !strings.Contains(now.Err.Error(), "set the clock") {
 			t.Fatalf("after %s: %v; want the certificate withdrawn within a second", took, now.Err)
 		}

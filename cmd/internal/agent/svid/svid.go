@@ -8,6 +8,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"time"
 
 	"github.com/claviger/claviger/kds/client"
@@ -47,6 +48,21 @@ func Get(ctx context.Context, from Issuer, constraint string) (*SVID, error) {
 		Lifetime: c.Chain[0].NotAfter.Sub(c.Issued),
 		key:      func() []byte { return der },
 	}, nil
+}
+
+// MaxClockLag is how far a guest's wall clock may be behind the cluster's.
+const MaxClockLag = time.Hour
+
+// CheckClock returns an error if the guest's wall clock, which shows now, is far behind the cluster's. Programs check their peers'
+// certificates by that clock, so a host that sets it back could revive that of a revoked build. age is the time since the request.
+//
+// The cluster's time is taken from NotBefore, because the time of issue is that of one node, whose clock may be ahead.
+func (s *SVID) CheckClock(now time.Time, age time.Duration) error {
+	if lag := s.Chain[0].NotBefore.Add(age).Sub(now); lag > MaxClockLag {
+		return fmt.Errorf("this guest's clock is at least %s behind the cluster's, so its programs would accept expired certificates; set the clock",
+			lag.Round(time.Minute))
+	}
+	return nil
 }
 
 // ID returns the SPIFFE id, as in spiffe://DOMAIN/acme/shop.
