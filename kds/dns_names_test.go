@@ -14,8 +14,8 @@ func TestNoSpellingTakesAnotherPolicysDNSName(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
-		"shop.acme.example":  "the policy acme/orders lists shop.acme.example",
-		"*.acme.example":     "the policy acme/orders lists shop.acme.example",
+		"shop.acme.example":  "is taken by the policy acme/orders",
+		"*.acme.example":     "is taken by the policy acme/orders",
 		"Shop.acme.example":  "is not a DNS name",
 		"shop.acme.example.": "is not a DNS name",
 		"sh*.acme.example":   "is not a DNS name",

@@ -96,6 +96,14 @@ type TeamUse struct {
 	Created  uint64   `json:"created,omitempty" since:"17"` // the policies that count against the limit
 	Members  []string `json:"members,omitempty" since:"17"` // public SSH keys as in a .pub file, without comments
 
-	DNSNames  []DNSClaim `json:"dns_names,omitempty" since:"21"`  // at most 800 within the team's domains, also of other teams
+	DNSNames  []DNSClaim `json:"dns_names,omitempty" since:"21"`  // at most 800; only those that are shared or withheld
 	DNSLocked bool       `json:"dns_locked,omitempty" since:"21"` // after a restore, the team's policies cannot add a name
+}
+
+// DNSClaim says that a policy lists a DNS name for its certificates.
+type DNSClaim struct {
+	Name       string `json:"name,omitempty" since:"21"` // may be a wildcard
+	Policy     string `json:"policy,omitempty" since:"21"`
+	SharedWith string `json:"shared_with,omitempty" since:"21"` // another policy that lists an overlapping name
+	Withheld   bool   `json:"withheld,omitempty" since:"21"`    // it came with a repair, and the policy gets no certificate yet
 }

@@ -138,7 +138,7 @@ func (d *data) writeClosing(w io.Writer) (int64, error) {
 	out.write(d.closing)
 	if d.level >= LevelRepairs {
 		out.write(d.excuses)
-		out.write(d.unlockedTeams)
+		out.write(d.dnsLock)
 	}
 	return out.flush()
 }
@@ -163,10 +163,10 @@ func (d *data) restoreClosing(src *snapshotReader) error {
 		if err := d.restoreExcuses(src); err != nil {
 			return err
 		}
-		if err := src.readValue(maxUnlockedTeamsSize, &d.unlockedTeams); err != nil {
+		if err := src.readValue(maxDNSLockSize, &d.dnsLock); err != nil {
 			return err
 		}
-		d.unlockedTeams = orNil(d.unlockedTeams)
+		d.dnsLock.Teams = orNil(d.dnsLock.Teams)
 	}
 	return d.policies.forEach(func(p *Policy) error {
 		if max(p.reopened, p.repair.Confirmed) > d.epoch {

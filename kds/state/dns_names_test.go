@@ -103,8 +103,48 @@ func TestSharedDNSNamesOfEarlierLevelsStay(t *testing.T) {
 	expectWithheld(t, "after a restore and a change", m, "acme/orders")
 	expectWithheld(t, "after a restore", m, "acme/test")
 	expectRejected(t, "a third policy", m, createdByMallory(t, 2, "acme/third", shopName), ErrDNSName)
-	if claims, _ := m.DNSNames("acme"); len(claims) != 3 {
-		t.Errorf("listed: %+v, want both claims of the shared name, and one more", claims)
+	if claims, _ := m.DNSNames("acme"); len(claims) != 2 || claims[0].SharedWith != claims[1].Policy {
+		t.Errorf("listed: %+v, want only the two claims of the shared name", claims)
+	}
+	mustApply(t, m, ordersWithDNS(t, m, "www.acme.example"))
+	if claims, _ := m.DNSNames("acme"); len(claims) != 0 {
+		t.Errorf("anybody can list %+v, although no name is shared", claims)
+	}
+}
+
+// Anybody may ask about a team, so a repeated question must not read the policies again.
+func TestListingDNSNamesIsCheap(t *testing.T) {
+	m := machineWithDomain(t, highestLevel)
+	mustApply(t, m, ordersWithDNS(t, m, shopName))
+	if n := testing.AllocsPerRun(10, func() { m.DNSNames("acme") }); n > 2 {
+		t.Errorf("%v allocations for each request, want at most 2", n)
+	}
+}
+
+func TestFirstUnlockFreesTeamsWithoutADomain(t *testing.T) {
+	t.Parallel()
+	m := recoverAndClose(t, machineWithDomain(t, highestLevel), api.AcceptEntriesSentence)
+	addTeam := func(name string) {
+		mustOperate(t, m, &api.Team{Name: name, Policies: 1, Keys: [][]byte{mallory.Wire()}})
+		mustOperate(t, m, &api.TeamRights{Name: name, Domains: []string{name + ".example"}})
+	}
+	addTeam("lost") // the operators repeat their lost statements
+	mustOperate(t, m, acmeRights())
+	m = restoreCopy(t, m)
+	addTeam("later")
+	mustOperate(t, m, acmeRights())
+	mustApply(t, m, createdByMallory(t, 2, "later/shop", "later.example"))
+	expectRejected(t, "a team whose policies may yet return", m, createdByMallory(t, 2, "lost/shop", "lost.example"), ErrDNSName)
+}
+
+// A name had no owner then, so there is nothing to protect.
+func TestLossBeforeTheUpgradeLocksNoDNSName(t *testing.T) {
+	t.Parallel()
+	m := machineWithDomain(t, LevelDNSNames-1)
+	m.data.recordLoss(1)
+	m.data.level = LevelDNSNames
+	if _, locked := m.DNSNames("acme"); locked {
+		t.Error("the names are locked")
 	}
 }
 

@@ -229,7 +229,7 @@ type data struct {
 	leaveOnStop       bool
 	closing           closing
 	excuses           []api.Excuse // of this epoch, oldest first
-	unlockedTeams     []string     // those that may add DNS names since the last loss
+	dnsLock           dnsLock
 	machineLists      api.MachineLists
 	exceptions        *api.Exceptions // see View.Exceptions
 	trails            trails
@@ -248,6 +248,8 @@ type Machine struct {
 	repairs       atomic.Pointer[countedRepairs]
 
 	writeCounts writeCounts
+
+	doubtfulNames doubtfulNames
 }
 
 // New returns an empty machine, which waits for Genesis or Recover.

@@ -216,6 +216,9 @@ func (d *data) recordLoss(sourceEpoch uint64) {
 	if d.level >= LevelPlannedStops { // the host chooses the snapshot, and so could choose one that has the setting off
 		d.closing.Enabled = true
 	}
+	if d.level >= LevelDNSNames {
+		d.dnsLock = dnsLock{All: true}
+	}
 }
 
 // checkStateMatches compares the state with the statement that the operators read and signed. The signed hash proves only that

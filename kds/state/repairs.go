@@ -345,12 +345,9 @@ func (d *data) startRepairs() {
 }
 
 // recoverRepairs drops what people have signed for the epoch that has ended. After a loss, the next confirmation awaits all
-// writers again, and the DNS names of all teams are locked.
+// writers again.
 func (d *data) recoverRepairs(losesEntries bool) {
 	d.excuses = nil
-	if losesEntries {
-		d.unlockedTeams = nil
-	}
 	before := d.policies
 	_ = before.forEach(func(p *Policy) error {
 		if p.repair.size() == 0 {

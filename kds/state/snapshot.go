@@ -27,10 +27,10 @@ const (
 	maxStateBelowClosing = maxStateBelowAudit + maxTrailsSize
 	// maxStateBelowRepairs adds the state of LevelClosing and LevelMachines.
 	maxStateBelowRepairs = maxStateBelowClosing + maxClosingSize + api.MaxPolicies*maxUintSize + api.MaxMachineLists
-	// maxStateSize adds the excuses, the exceptions, the revoked issuers, the unlocked teams, and what a policy is not charged for its
+	// maxStateSize adds the excuses, the exceptions, the revoked issuers, the lock of DNS names, and what a policy is not charged for its
 	// repair. It bounds the snapshot of a running cluster at this build's highest level.
 	maxStateSize = maxStateBelowRepairs + maxExcusesSize + api.MaxPolicies*2*maxUintSize + maxOriginsSize + maxExceptionsSize +
-		maxRevokedIssuersSize + maxUnlockedTeamsSize
+		maxRevokedIssuersSize + maxDNSLockSize
 
 	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
 	// the part of the old snapshot that has arrived.

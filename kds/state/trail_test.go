@@ -17,7 +17,7 @@ import (
 const emptyTrailsSize = 3
 
 // settingsSize is the size of the operators' settings in the snapshot of a new cluster. They come before the trails.
-const settingsSize = 2 + 3 + 1 + 1 + 3 + 11 + 1
+const settingsSize = 2 + 3 + 1 + 3 + 3 + 11 + 1
 
 // emptyFirmwareSize is what each member adds to the settings while its firmware is unknown.
 const emptyFirmwareSize = 36

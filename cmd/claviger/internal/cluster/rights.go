@@ -31,7 +31,7 @@ func clusterRightsCommand(s *cli.Streams) *cobra.Command {
 		Use: "rights TEAM", Short: "Set a team's quota for secrets and its DNS domains, as an operator",
 		Long: `Shows a team's storage quota for secrets, and the DNS domains that its certificates may use. A domain includes its
 subdomains. Each policy's approvers choose names within these domains. A name belongs to one policy, and the command
-lists the owners.
+lists those that are shared or withheld.
 
 The flags create a statement that changes these rights; anything that you omit is unchanged. A policy that uses a
 removed domain receives no certificates until its approvers remove that name.
@@ -97,22 +97,23 @@ func (f *rightsFlags) describe(current api.TeamUse, next *api.TeamRights) []stri
 	if !f.unlock {
 		return says
 	}
-	says = append(says, "UNLOCKS its DNS names: any member can then take the name of a lost policy that is not back yet")
+	says = append(says, "UNLOCKS its DNS names: any member can then take the name of a lost policy that is not back yet",
+		"the first such statement after a restore also unlocks all teams that have no domain yet")
 	for _, c := range current.DNSNames {
 		if c.Withheld {
-			says = append(says, "unless it is shared, GRANTS "+claimText(current, c))
+			says = append(says, "unless it is shared, GRANTS "+claimText(c))
 		}
 	}
 	return says
 }
 
-func claimText(t api.TeamUse, c api.DNSClaim) string {
+func claimText(c api.DNSClaim) string {
 	text := c.Name + " of " + c.Policy
 	if c.Withheld {
 		text += ", WITHHELD since its repair"
 	}
-	if rival := t.Rival(c.PolicyID, c.Name); rival != nil {
-		text += ", SHARED with " + rival.Policy
+	if c.SharedWith != "" {
+		text += ", SHARED with " + c.SharedWith
 	}
 	return text
 }
@@ -137,7 +138,7 @@ func writeRights(w io.Writer, t api.TeamUse) {
 	table.Add("secrets", "%d of %d KiB", usedKiB, t.Rights.SecretQuota/kib)
 	table.Add("domains", "%s", clusteradmin.DomainsText(t.Rights.Domains))
 	for _, c := range t.DNSNames {
-		table.Add("name", "%s", claimText(t, c))
+		table.Add("name", "%s", claimText(c))
 	}
 	if t.DNSLocked {
 		table.Add("new names", "locked by a restore, until the operators sign --unlock-names")
