@@ -29,9 +29,10 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 		return []string{"the cluster does NOT KNOW who needs these keys: it records that once all of its nodes are updated"}, nil
 	}
 	inventory := "see 'claviger key inventory " + st.Name + " --key YOUR_KEY'"
+	const publicKeys = "the cluster stops returning their public keys: save those that verify old signatures first"
 	if st.Kind == govern.DisableKeys {
 		backups := uint64(len(r.Backups)) + r.MoreBackups
-		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, backups, inventory)}, nil
+		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, backups, inventory), publicKeys}, nil
 	}
 	if r.Holders > 0 {
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d; %s", r.Holders, inventory))
@@ -45,6 +46,7 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	return append(says,
 		fmt.Sprintf("any other backup that uses version %d or earlier also becomes unreadable", st.Counter),
 		"this does not erase old copies of a disk that 0.14.0 or earlier has rekeyed: they still open with its newer header",
+		publicKeys,
 	), nil
 }
 
