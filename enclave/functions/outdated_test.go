@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
+	"github.com/claviger/claviger/enclave/functions/internal/project"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/testing/clonetest"
@@ -103,12 +104,16 @@ func (w clonedHost) readFromWorker() (string, error) {
 	return string(must(io.ReadAll(response.Body))), nil
 }
 
+// longestWaitForARun is one period of the schedule, and the longest delay of a run that several processes in a row have left unfinished.
+// That delay is eight times RetryAfter, plus as much again at random.
+const longestWaitForARun = time.Minute + 16*project.RetryAfter
+
 // readReport waits for the next run of "report".
 func (w clonedHost) readReport() (string, error) {
 	server := make(chan string, 1)
 	select {
 	case w.revealing.servers <- server:
-	case <-time.After(3 * time.Minute):
+	case <-time.After(longestWaitForARun):
 		return "", errors.New("the function has not run")
 	}
 	if value, ok := <-server; ok {
