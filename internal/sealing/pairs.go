@@ -70,7 +70,7 @@ func (k *Keys) Decrypt(ctx context.Context, name string, file []byte) (plaintext
 	return plaintext, version, k.conn.explainError(ctx, err)
 }
 
-// findVersion requests an older key only if the newer ones do not match, because the inventory lists the oldest that was requested.
+// findVersion requests an older key only if the newer ones do not match.
 func (k *Keys) findVersion(ctx context.Context, name string, policy workload.Policy, try func(age.Identity) bool) (uint64, error) {
 	newest := policy.Live.Counter
 	id := blobs.PairID{Name: k.rawKeyName(name), Purpose: keypair.Encryption, Counter: newest}

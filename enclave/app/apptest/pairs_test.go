@@ -252,6 +252,19 @@ func TestForeignAgeFilesCauseFewRequests(t *testing.T) {
 	})
 }
 
+func TestSendersCannotLowerTheHoldOfAPair(t *testing.T) {
+	withPairs(t, func(p *pairSite, _ *hostNetwork) {
+		oldFile := p.encrypt()
+		p.policy.Rotate()
+		time.Sleep(leaseTime)
+		p.wantDecrypt("another pair's file", mustGet(p.owner.Encrypt(p.t.Context(), "other", nil))(p.t), claviger.ErrForeign)
+		p.wantDecrypt("an old file", oldFile, nil)
+		if holders := holdersOfKind(p.t, p.policy, api.HolderNamed); len(holders) != 1 || holders[0].Counter != 2 {
+			p.t.Errorf("got the holders %+v, want the pair at version 2", holders)
+		}
+	})
+}
+
 func TestDecryptTriesSixteenVersions(t *testing.T) {
 	withPairs(t, func(p *pairSite, _ *hostNetwork) {
 		file := p.encrypt()

@@ -72,7 +72,7 @@ func (r *Ring) fetchPair(ctx context.Context, id PairID, parse func(secret.Key) 
 	before := r.state.Load()
 	var p pair
 	lifetime := renewalAge
-	released, err := r.cfg.Keys.DerivedKey(ctx, id.Name, id.Purpose, id.Counter)
+	released, err := r.cfg.Keys.DerivedKey(ctx, id.Name, id.Purpose, id.Counter, before.Live.Counter)
 	switch {
 	case err == nil:
 		p.key, p.err = parse(released)
