@@ -48,13 +48,16 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 		check(`${kind} by a slow clock`, await judge(kind, either(after(-6))), 'clock_behind');
 		check(`${kind} by a tolerated clock`, await judge(kind, either({ ...after(-6), clockToleranceSeconds: 600 })), 'accepted');
 		check(`${kind} of a simulator`, await judge(kind, { code: codes[kind] as Code, ...after(0) }), 'untrusted', 'root of AWS');
-		check(`${kind} alone`, await outcome(verifyQuote(fromBase64(documents[kind]?.quote), undefined, either())), 'accepted');
+		const verifyFor = (reportData: Uint8Array | 'anyUnsafe') => verifyQuote(fromBase64(documents[kind]?.quote), undefined, either(), reportData);
+		const { report_data: carried } = await verifyFor('anyUnsafe');
+		check(`${kind} alone`, await outcome(verifyFor(Uint8Array.from(carried.match(/../g) ?? [], (byte) => parseInt(byte, 16)))), 'accepted');
+		check(`${kind} copied`, await outcome(verifyFor(new Uint8Array(64))), 'replayed');
 		await callApp(`${site}/app`, kind, either(), check);
 	}
-	check('SGX without collateral', await outcome(verifyQuote(fromBase64(documents.sgx?.quote), undefined, policy(codes.sgx))), 'malformed', 'no collateral');
+	check('SGX without collateral', await outcome(verifyQuote(fromBase64(documents.sgx?.quote), undefined, policy(codes.sgx), 'anyUnsafe')), 'malformed', 'no collateral');
 	for (const kind of ['nitro', 'sgx']) {
 		const text = documents[kind]?.quote ?? '';
-		for (const form of [text, `\ufeff${text}\r\n`, toHex(fromBase64(text))]) check(`${kind} as text`, await outcome(verifyQuote(utf8(form), undefined, policy(codes[kind]))), 'malformed', 'decode it');
+		for (const form of [text, `\ufeff${text}\r\n`, toHex(fromBase64(text))]) check(`${kind} as text`, await outcome(verifyQuote(utf8(form), undefined, policy(codes[kind]), 'anyUnsafe')), 'malformed', 'decode it');
 	}
 	const unrecognized = () => Promise.reject(new DOMException('Algorithm: Unrecognized name', 'NotSupportedError'));
 	Object.defineProperty(crypto.subtle, 'generateKey', { value: unrecognized, configurable: true });
@@ -62,7 +65,7 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 	Reflect.deleteProperty(crypto.subtle, 'generateKey');
 	Object.defineProperty(crypto, 'subtle', { value: undefined, configurable: true });
 	const client = new Client({ host: site, cluster: '', deployment: { project_id: '', code_hash: '', runtime: '' } });
-	const entries = [client.call('f'), client.fetch('/'), App.at(site, policy(enclave)), verifyQuote(new Uint8Array(), undefined, policy(enclave))];
+	const entries = [client.call('f'), client.fetch('/'), App.at(site, policy(enclave)), verifyQuote(new Uint8Array(), undefined, policy(enclave), 'anyUnsafe')];
 	for (const got of await Promise.all(entries.map(outcome))) check('a page without WebCrypto', got, '', 'HTTPS');
 	Reflect.deleteProperty(crypto, 'subtle');
 	return { checks, failed };

@@ -132,12 +132,16 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	await expect('of a simulator', 'untrusted', verifyAttestation(document('sgx'), { code: build, now: () => new Date(now) }), 'simulatedRoot');
 
 	const { quote, collateral } = documents.sgx as { quote: string; collateral: object }, raw = Uint8Array.from(atob(quote), (c) => c.charCodeAt(0));
-	check('a quote alone', (await verifyQuote(raw, JSON.stringify(collateral), policy(build))).report_data.length === 128, '');
-	await expect('a quote in Base64', 'malformed', verifyQuote(new TextEncoder().encode(quote), JSON.stringify(collateral), policy(build)), 'Base64');
+	const verifyFor = (reportData: unknown) => verifyQuote(raw, JSON.stringify(collateral), policy(build), reportData as Uint8Array);
+	const { report_data: carried } = await verifyFor('anyUnsafe');
+	await expect('a quote alone', 'accepted', verifyFor(Uint8Array.from(carried.match(/../g) ?? [], (byte) => parseInt(byte, 16))));
+	await expect('a copied quote', 'replayed', verifyFor(new Uint8Array(64)), 'other report data');
+	for (const slip of [undefined, carried, new Uint8Array(32)]) await expect('no report data', 'policy', verifyFor(slip), 'a copied quote');
+	await expect('a quote in Base64', 'malformed', verifyQuote(new TextEncoder().encode(quote), JSON.stringify(collateral), policy(build), 'anyUnsafe'), 'Base64');
 	for (const [kind, code] of [['sgx', build], ['tdx', image]] as const) {
 		const evidence = documents[kind] as { quote: string; collateral: object };
 		const verifyWithTail = (tail: string) =>
-			verifyQuote(Uint8Array.from(atob(evidence.quote) + tail, (c) => c.charCodeAt(0)), JSON.stringify(evidence.collateral), policy(code));
+			verifyQuote(Uint8Array.from(atob(evidence.quote) + tail, (c) => c.charCodeAt(0)), JSON.stringify(evidence.collateral), policy(code), 'anyUnsafe');
 		for (const zeros of [70, 3065]) await expect(`${kind} with ${zeros} zeros`, 'accepted', verifyWithTail('\0'.repeat(zeros)));
 		await expect(`${kind} with other trailing bytes`, 'malformed', verifyWithTail('\0x\0'));
 	}

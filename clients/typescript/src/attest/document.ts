@@ -26,11 +26,18 @@ function parseBoundedJson(raw: Bytes, limit: number, what: string): JsonObject {
 
 /**
  * Verifies an enclave's quote with collateral as 'claviger collateral' writes it, and checks that the policy accepts the quote.
- * The data that the enclave has bound to the quote is in report_data, and you must check its meaning yourself.
- * A document of AWS needs no collateral. Its report_data is zero unless nitro.user_data has exactly 64 bytes.
+ * A document of AWS needs no collateral, and has its report data in user_data.
+ *
+ * Anybody can copy a quote, so it must carry reportData: 64 bytes, such as the SHA-512 of a fixed label and your challenge.
+ * Pass 'anyUnsafe' to examine stored evidence.
  */
-export async function verifyQuote(quote: Uint8Array, collateral: string | Uint8Array | undefined, policy: Policy): Promise<Claims> {
+export async function verifyQuote(
+	quote: Uint8Array, collateral: string | Uint8Array | undefined, policy: Policy, reportData: Uint8Array | 'anyUnsafe',
+): Promise<Claims> {
 	const rules = compilePolicy(policy);
+	if (reportData !== 'anyUnsafe' && !(reportData instanceof Uint8Array && reportData.length === 64)) {
+		throw new AttestationError('policy', 'policy', 'without report data, a copied quote would pass', 'pass 64 bytes in a Uint8Array');
+	}
 	const raw = unpadded(toBytes(quote));
 	// Every binary format of evidence has an unprintable byte near its start.
 	const isText = /^[\s!-~]{200}/.test(new TextDecoder().decode(raw.subarray(0, 256)));
@@ -42,6 +49,9 @@ export async function verifyQuote(quote: Uint8Array, collateral: string | Uint8A
 	}
 	const claims = await verifyEvidence(raw, parsedCollateral, rules.rootID, rules.clock());
 	rules.check(claims);
+	if (reportData !== 'anyUnsafe' && (claims.nitro ? claims.nitro.user_data : claims.report_data) !== toHex(reportData)) {
+		throw new AttestationError('replayed', 'key', 'the evidence carries other report data');
+	}
 	return claims;
 }
 
