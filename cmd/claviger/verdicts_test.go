@@ -77,7 +77,11 @@ var verifiers = []struct {
 	}},
 	// It tests a policy file and not a peer, so it takes neither a constraint nor report data.
 	{"claviger policy check", "", append([]string{"copied quote"}, withoutConstraint...), func(q *question) error {
-		return q.command("policy", "check", "policy.yaml", "--quote", "quote.bin", "--bundle", "bundle.json", "--root", "root.pem")
+		args := []string{"policy", "check", "policy.yaml", "--quote", "quote.bin", "--bundle", "bundle.json", "--root", "root.pem"}
+		if out, err := q.output("", append(args, "--json")...); err == nil && !strings.Contains(out, `"unchecked":["report_data"]`) {
+			q.t.Errorf("policy check does not say that the report data is unchecked: %s", out)
+		}
+		return q.command(args...)
 	}},
 	{"claviger attest", "without a constraint", withoutConstraint, func(q *question) error { return q.command(q.attestArgs()...) }},
 	{"claviger attest", "", nil, func(q *question) error { return q.command(append(q.attestArgs(), "--constraint", q.constraint)...) }},

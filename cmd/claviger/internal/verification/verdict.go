@@ -246,6 +246,7 @@ func (j *Judge) decideFor(want verdict.Want, quote []byte, collateral *attest.Co
 	}
 	if j.Admit != nil {
 		err = j.Admit(verified, at)
+		v.Unchecked = []string{"report_data"}
 	} else {
 		err = verdict.Check(verified, want, at)
 		v.Unchecked = uncheckedBy(want)
@@ -269,7 +270,7 @@ func uncheckedBy(want verdict.Want) (names []string) {
 // uncheckedMeanings explains the values of Verdict.Unchecked.
 var uncheckedMeanings = map[string]string{
 	"code":        "the code: any program can make such evidence. Name yours with --constraint",
-	"report_data": "the report data: this may be a copy of an old quote. Name yours with --report-data",
+	"report_data": "the report data: this may be a copy of an old quote",
 }
 
 // Refused returns a negative verdict for err. Its stage is that of an attest.Error, and "input" for any other error.
