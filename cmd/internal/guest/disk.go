@@ -237,6 +237,9 @@ func (f *openFlags) openVolume(ctx context.Context, sess *session, v *luks.Volum
 		mode = luks.AllowDiscards
 	}
 	return sess.withSlotKey(ctx, v, keyName, onlyOwnPolicy, func(s luks.Slot, key secret.Key) error {
+		if err := v.RemoveStaleMark(ctx); err != nil {
+			return err
+		}
 		if err := v.Open(ctx, s, key, mapped, mode); err != nil {
 			return err
 		}

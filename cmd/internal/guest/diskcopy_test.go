@@ -197,3 +197,25 @@ func TestNoDiskIsCopiedBeforeTheRepair(t *testing.T) {
 	s.sign(govern.RotateKeys, 2)
 	s.boot(0, "version 2.2", next, old)
 }
+
+// A power cut has left the first copy of the metadata marked as unfinished. The second one is damaged after the disk has been used.
+func TestDiskInUseIsNotCopiedAgainAfterDamage(t *testing.T) {
+	const metadataSize = 16 << 10
+	s := newCopySiteWithoutKernel(t)
+	old, next, unfinished := s.newDisk("old", 18), s.newDisk("next", 18), filepath.Join(s.dir, "header")
+	s.run(0, "formatted", "format", old, "data")
+	s.wrapCryptsetup(`case "$*" in *'close -- data.unfinished') cp ` + next + ` ` + unfinished + ` ;; esac`)
+	s.run(0, "formatted", "format", next, "data", "--previous", old)
+	disk := must(os.OpenFile(next, os.O_WRONLY, 0))(t)
+	defer disk.Close()
+	must(disk.WriteAt(must(os.ReadFile(unfinished))(t)[:metadataSize], 0))(t)
+	s.boot(0, "is not used", next, old)
+
+	must(0, os.WriteFile(next+".plain", []byte("later rows"), 0o600))(t)
+	must(disk.WriteAt([]byte("damage"), metadataSize+5000))(t)
+	defer s.watch(next)()
+	s.boot(0, "is not used", next, old)
+	if !bytes.HasPrefix(must(os.ReadFile(next+".plain"))(t), []byte("later rows")) {
+		t.Error("the disk has lost its data")
+	}
+}

@@ -3,6 +3,7 @@
 package luks
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,6 +38,7 @@ var ErrNoVolume = errors.New("there is no LUKS2 volume on it")
 type Header struct {
 	device string
 	memory *os.File // a memfd with the copy
+	marked []span   // the copies of the metadata that Read has found marked as unfinished
 }
 
 // Read copies the header of a device into memory. The caller must close the result.
@@ -66,15 +68,18 @@ func (h *Header) copyFrom(disk io.Reader) error {
 		return fmt.Errorf("%s: %w: it has only %d bytes", h.device, ErrNoVolume, n)
 	}
 
-	first := make([]byte, len(magic))
-	second := make([]byte, len(secondMagic))
-	_, firstErr := h.memory.ReadAt(first, 0)
-	_, secondErr := h.memory.ReadAt(second, metadataSize)
-	if err := errors.Join(firstErr, secondErr); err != nil {
+	both := make([]byte, 2*metadataSize)
+	if _, err := h.memory.ReadAt(both, 0); err != nil {
 		return err
 	}
-	if string(first) != magic && string(second) != secondMagic {
+	if !bytes.HasPrefix(both, []byte(magic)) && !bytes.HasPrefix(both[metadataSize:], []byte(secondMagic)) {
 		return fmt.Errorf("%s: %w", h.device, ErrNoVolume)
+	}
+	// Look for the mark now, because cryptsetup replaces an outdated copy in memory.
+	for _, part := range []span{{0, metadataSize}, {metadataSize, 2 * metadataSize}} {
+		if bytes.Contains(both[part.from:part.to], []byte(`"unfinished":true`)) {
+			h.marked = append(h.marked, part)
+		}
 	}
 	return nil
 }
@@ -113,10 +118,13 @@ func (h *Header) Check(ctx context.Context) (*Volume, error) {
 	return &Volume{header: h, meta: m, Slots: slots}, nil
 }
 
+// span is a range of bytes in a header.
+type span struct{ from, to int64 }
+
 // writeOrder lists the byte ranges of a header in the order in which they are written. Each range is synced to the disk
 // before the next one is written. A magic number and the metadata come first, so that whatever a power loss leaves of a new
 // header is Torn or marked as unfinished.
-var writeOrder = []struct{ from, to int64 }{
+var writeOrder = []span{
 	{metadataSize, metadataSize + binaryHeaderSize},
 	{metadataSize + binaryHeaderSize, 2 * metadataSize},
 	{0, metadataSize},
@@ -125,12 +133,15 @@ var writeOrder = []struct{ from, to int64 }{
 
 // writeToDisk writes the in-memory header back to the disk. An interruption is safe, because cryptsetup uses the newest
 // intact copy of the metadata.
-func (h *Header) writeToDisk() error {
+func (h *Header) writeToDisk() error { return h.writeParts(writeOrder) }
+
+// writeParts writes ranges of the in-memory header to the disk, and syncs each of them.
+func (h *Header) writeParts(parts []span) error {
 	f, err := os.OpenFile(h.device, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	for _, part := range writeOrder {
+	for _, part := range parts {
 		_, err := io.Copy(io.NewOffsetWriter(f, part.from), io.NewSectionReader(h.memory, part.from, part.to-part.from))
 		if err := errors.Join(err, f.Sync()); err != nil {
 			return errors.Join(fmt.Errorf("writing the header of %s: %w", h.device, err), f.Close())

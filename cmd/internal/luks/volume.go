@@ -174,3 +174,16 @@ func (v *Volume) Finish(ctx context.Context) error {
 	}
 	return v.header.writeToDisk()
 }
+
+// RemoveStaleMark completes a Finish that a power loss has interrupted between the two copies of the metadata. Otherwise damage to the
+// newer copy would make a disk with data look unfinished, and it would be formatted again. It does not write the newer copy.
+func (v *Volume) RemoveStaleMark(ctx context.Context) error {
+	s := v.Slots[0]
+	if s.Unfinished || len(v.header.marked) == 0 {
+		return nil
+	}
+	if err := v.header.importToken(ctx, s.Binding, s.slot, s.token); err != nil { // renews both copies in memory
+		return err
+	}
+	return v.header.writeParts(v.header.marked)
+}
