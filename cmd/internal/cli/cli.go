@@ -173,7 +173,7 @@ func IsStdout(name string) bool {
 }
 
 // holderName matches the holders of 'key inventory' that commands take, and that look like USER:PASSWORD@HOST.
-var holderName = lazyregexp.New(`^(disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8}(\+integrity)?)?|asked:\S+@[0-9a-f]{8})$`)
+var holderName = lazyregexp.New(`^(disk:\S+@[0-9a-f-]{36}(/[0-9a-f]{8}(\+integrity)?|/was-copied)?|asked:\S+@[0-9a-f]{8})$`)
 
 // possibleURLs returns the arguments that may be URLs, whose credentials must be redacted from errors. Of an argument
 // --flag=value, it returns only the value.

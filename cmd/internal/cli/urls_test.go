@@ -11,7 +11,7 @@ import (
 func TestDiskHolderIsNoPassword(t *testing.T) {
 	t.Parallel()
 	const holder = "disk:disk/data@909c00e9-4aa8-4842-8fc6-21ac6bf22b8e"
-	args := []string{"--holder", holder, "--holder=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host", holder + "/d63d4fa5+integrity"}
+	args := []string{"--holder", holder, "--holder=" + holder + "/d63d4fa5", "--url", "disk:hunter2@host", holder + "/d63d4fa5+integrity", holder + "/was-copied"}
 	got := redact.Error(errors.New(holder+"/c6083ced, "+holder+"/d63d4fa5+integrity, disk:hunter2@host"), possibleURLs(args)...)
 	if want := holder + "/c6083ced, " + holder + "/d63d4fa5+integrity, xxxxx@host"; got.Error() != want {
 		t.Errorf("got %q, want %q", got, want)

@@ -244,6 +244,7 @@ func (f *openFlags) openVolume(ctx context.Context, sess *session, v *luks.Volum
 			return err
 		}
 		sess.warnIfDiskHasNoPolicy(&s.Binding, v.Device(), mapped)
+		sess.warnIfDiskWasCopied(ctx, v, &s.Binding)
 		sess.warnIfDiskNeedsACopy(ctx, v, &s.Binding)
 		return nil
 	})

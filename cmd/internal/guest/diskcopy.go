@@ -14,7 +14,6 @@ import (
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/kds/api"
 )
 
 const copyAdvice = "copy it to a new disk, as docs/reference/guest.md describes under 'Replacing a disk'"
@@ -25,7 +24,7 @@ type diskContent struct {
 	data       io.ReaderAt // the decrypted previous disk
 	size       int64       // of the data, in bytes
 	uuid       string
-	version    api.Version
+	binding    luks.Binding
 }
 
 // isAttached reports whether a device may exist. One of 0 bytes does not count: a TDX VM keeps it as a placeholder, because another
@@ -94,7 +93,8 @@ func (d *newDisk) openPrevious(ctx context.Context, name string) (*diskContent, 
 			return err
 		}
 		return d.withSlotKey(ctx, v, d.keyName, d.previousFrom, func(s luks.Slot, key secret.Key) error {
-			c.version = s.Version
+			c.binding = s.Binding
+			d.warnIfDiskWasCopied(ctx, v, &s.Binding)
 			return v.Open(ctx, s, key, name, luks.ReadOnly)
 		})
 	})
@@ -105,6 +105,16 @@ func (d *newDisk) openPrevious(ctx context.Context, name string) (*diskContent, 
 		return nil, fmt.Errorf("%w\nTo copy a disk that you trust, pass --from %s", err, remedy.Word(other.Disk))
 	}
 	return &c, err
+}
+
+// recordCopy tells the cluster that the previous disk was copied. A failure is no reason to repeat a long copy.
+func (d *newDisk) recordCopy(ctx context.Context, c *diskContent) {
+	record := func(ctx context.Context) error {
+		return d.lowerHoldOf(ctx, copiedHolder(&c.binding, c.uuid), &c.binding)
+	}
+	if err := d.withTimeout(ctx, record); err != nil {
+		d.warn(fmt.Sprintf("a guest that starts on %s will not know of this copy: %v", d.previous, err))
+	}
 }
 
 // setData makes an open disk the content. The copy keeps the disk's sector size, because many file systems cannot be mounted with

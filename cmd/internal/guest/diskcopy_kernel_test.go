@@ -41,14 +41,7 @@ func (s *copySite) sectorSizeOf(disk string) (size int) {
 
 // formatAsEarlierRelease makes a disk with sectors of 512 bytes and no integrity protection, and opens it.
 func (s *copySite) formatAsEarlierRelease(disk string) {
-	cfg := s.cluster.Guest("earlier", "1h")
-	s.guest.policy, s.guest.tee = cfg.Policy, s.launch("earlier")
-	key, r, err := cfg.Client.Key(s.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "disk/data", Purpose: diskPurpose, Version: api.Version{Generation: 1, Counter: 1}})
-	must(0, err)(s.T)
-	binding := luks.Binding{ClusterID: r.ClusterID, Constraint: r.Constraint, Name: r.Name, Purpose: r.Purpose, Version: r.Version}
-	h := must(luks.Format(s.Context(), disk, binding, key, luks.Layout{SectorSize: 512}))(s.T)
-	defer h.Close()
-	must(0, must(h.Check(s.Context()))(s.T).Finish(s.Context()))(s.T)
+	s.formatWithVersion(disk, api.Version{Generation: 1, Counter: 1})
 	s.boot(0, "has no integrity protection", disk, "")
 }
 

@@ -14,9 +14,11 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -121,6 +123,18 @@ func (s *copySite) sign(kind govern.Kind, counter uint64) {
 	s.cluster.Sign("shop", govern.Statement{Kind: kind, Counter: counter})
 }
 
+// formatWithVersion makes a disk with the given key version, sectors of 512 bytes and no integrity protection.
+func (s *copySite) formatWithVersion(disk string, version api.Version) {
+	cluster := must(s.cluster.Nodes().Client(s.guest.tee))(s.T)
+	defer cluster.Close()
+	key, r, err := cluster.Key(s.Context(), api.KeyRequest{Constraint: s.guest.policy, Name: "disk/data", Purpose: diskPurpose, Version: version})
+	must(0, err)(s.T)
+	binding := luks.Binding{ClusterID: r.ClusterID, Constraint: r.Constraint, Name: r.Name, Purpose: r.Purpose, Version: r.Version}
+	h := must(luks.Format(s.Context(), disk, binding, key, luks.Layout{SectorSize: 512}))(s.T)
+	defer h.Close()
+	must(0, must(h.Check(s.Context()))(s.T).Finish(s.Context()))(s.T)
+}
+
 func TestCopyFollowsARotation(t *testing.T) {
 	s := newCopySiteWithoutKernel(t)
 	old, next := s.newDisk("old", 20), s.newDisk("next", 22)
@@ -218,4 +232,32 @@ func TestDiskInUseIsNotCopiedAgainAfterDamage(t *testing.T) {
 	if !bytes.HasPrefix(must(os.ReadFile(next+".plain"))(t), []byte("later rows")) {
 		t.Error("the disk has lost its data")
 	}
+}
+
+// A copy for more space leaves the earlier disk with a valid key. It must still open, because so must its backups.
+func TestEarlierDiskSaysThatItWasCopied(t *testing.T) {
+	s := newCopySiteWithoutKernel(t)
+	old, next := s.newDisk("old", 19), s.newDisk("next", 20)
+	out := s.boot(0, "open", old, "")
+	out += s.boot(1, "is too small", s.newDisk("small", 18), old)
+	out += s.boot(0, "copied from", next, old)
+	out += s.boot(0, "open", next, "")
+	if strings.Contains(out, "OUTDATED") {
+		t.Errorf("a current disk is called outdated:\n%s", out)
+	}
+	elsewhere := filepath.Join(s.dir, "elsewhere")
+	must(0, os.Rename(old, elsewhere))(t)
+	s.boot(0, "elsewhere may be OUTDATED", elsewhere, "")
+	s.boot(0, "elsewhere may be OUTDATED", s.newDisk("again", 20), elsewhere)
+}
+
+// Earlier releases formatted under the newest root, although the policy's key version has an older one, which former operators may know.
+func TestCopyKeepsANewerRoot(t *testing.T) {
+	s := newCopySiteWithoutKernel(t)
+	s.cluster.Recover()
+	s.run(0, "version 1.1", "format", s.newDisk("fresh", 18), "data")
+	old, next := s.newDisk("old", 18), s.newDisk("next", 18)
+	s.formatWithVersion(old, api.Version{Generation: 2, Counter: 1})
+	s.boot(0, "version 2.1", next, old)
+	s.run(0, "its key opens it", "test", next, "data")
 }

@@ -189,7 +189,7 @@ func (d *newDisk) format(ctx context.Context, content *diskContent) error {
 	if err := closeLeftover(ctx, d.device, temporaryName); err != nil {
 		return err
 	}
-	key, binding, err := d.keyForFormatting(ctx, d.keyName, content.version)
+	key, binding, err := d.keyForFormatting(ctx, d.keyName, content.binding.Version)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", d.device, errNoDiskKey, err)
 	}
@@ -211,6 +211,9 @@ func (d *newDisk) format(ctx context.Context, content *diskContent) error {
 	}
 	if err := d.withTimeout(ctx, func(ctx context.Context) error { return d.lowerHold(ctx, v, &binding) }); err != nil {
 		return fmt.Errorf("%s: %w", d.device, err)
+	}
+	if content.data != nil {
+		d.recordCopy(ctx, content)
 	}
 	return v.Finish(ctx)
 }

@@ -125,6 +125,8 @@ func HolderText(h *api.PolicyHolder) string {
 		return fmt.Sprintf("may be needed by %s, %s, which does not report which version it needs", name, clusterstatus.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
+	case h.Kind == api.HolderDisk && strings.HasSuffix(h.Name, "/was-copied"):
+		return fmt.Sprintf("needed by %s, version %s, as the source of a copy", name, gate.VersionText(h.Generation, h.Counter))
 	case isSharedByCopies(h):
 		return fmt.Sprintf("needed by %s, version %s, as last recorded for any copy by a guest of 0.12.0 or earlier%s",
 			name, gate.VersionText(h.Generation, h.Counter), integrityNote(h))
