@@ -41,7 +41,7 @@ func Check(v *attest.Verified, want Want, now time.Time) error {
 		}
 	}
 
-	// 2. Without a constraint, refuse what the default of every constraint refuses, whatever the code is.
+	// 2. Without a constraint, judge only the TCB status, debug mode and the firmware, whatever the code is.
 	if want.Constraint == nil {
 		if status := claims.TCB.Status; !claims.TEE.OnAWS() && !slices.Contains(policy.Acceptable(), status) {
 			err := fmt.Errorf("genuine, but no policy accepts this TCB status: %s", status)
