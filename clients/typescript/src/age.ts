@@ -9,3 +9,6 @@ export function startTimer(): () => number {
 	const wall = Date.now();
 	return () => Math.max(performance.now() - monotonic, Date.now() - wall);
 }
+
+/** A timer for an answer that must not be used again. */
+export const expired = (): number => Infinity;

@@ -2,9 +2,9 @@
 // from the app to this client. enclave/mailbox/DESIGN.md describes the protocol, and the Go package enclave/mailbox/wire defines its fields.
 
 import { unlessAborted } from './abort.js';
-import { keyMaxAgeMs, startTimer } from './age.js';
-import type { Attested } from './appkey.js';
+import { expired, keyMaxAgeMs, startTimer } from './age.js';
 import type { Claims } from './attest/claims.js';
+import type { Attested } from './attest/document.js';
 import { AttestationError, requireWebCrypto } from './attest/errors.js';
 import type { Policy } from './attest/policy.js';
 import { concat, equal, toBytes, toHex, utf8, viewOf, type Bytes } from './bytes.js';
@@ -126,8 +126,6 @@ export class App {
 	/** The ids of the messages whose responses a running call waits for. */
 	readonly #runningCalls = new Set<string>();
 	#enclave: Enclave;
-	/** Forces a new attestation. */
-	#keyHasChanged = false;
 	/** The posts that have arrived, and that no caller has taken yet. */
 	#inbox: Post[] = [];
 	/** The number of the last post that has arrived. */
@@ -453,19 +451,19 @@ export class App {
 		for (let attempt = 1; ; attempt++) {
 			let gotResponse = false;
 			try {
-				if (this.#isEvidenceExpired()) await this.#renewEvidence(signal);
+				if (this.#isEvidenceExpired()) this.#enclave = await attestEnclave(this.#host, this.#history, signal);
 				const { keyType, key } = this.#enclave;
 				const { letter, open } = await sealLetter(keyType, key, this.#sender, info, heading, getContents(), this.#padding);
 				const response = await postToApp(this.#host, path, letter, signal);
 				gotResponse = true;
 				const reply = parseReply(await open(response));
-				if (reply.get(ReplyField.OldKey) === true) this.#keyHasChanged = true; // the key was rotated
+				if (reply.get(ReplyField.OldKey) === true) this.#enclave.age = expired; // the key was rotated
 				return reply;
 			} catch (e) {
 				if (signal?.aborted === true || attempt === maxAttempts) throw e;
 				const keyHasChanged = e instanceof HostError && e.code === 'cannot_open';
 				const isNetworkError = e instanceof TypeError && !gotResponse; // fetch reports these as a TypeError
-				if (keyHasChanged) this.#keyHasChanged = true;
+				if (keyHasChanged) this.#enclave.age = expired;
 				else if (isNetworkError || isTransientHostError(e)) await backOff(attempt, signal);
 				else throw e;
 			}
@@ -473,15 +471,10 @@ export class App {
 	}
 
 	#isEvidenceExpired(): boolean {
-		if (this.#keyHasChanged || isOutdated(this.#enclave)) return true;
+		if (isOutdated(this.#enclave)) return true;
 		// A document of AWS can expire sooner.
 		const { nitro } = this.#enclave.claims;
 		return nitro !== undefined && this.#nowSeconds() * 1000 >= Date.parse(nitro.not_after);
-	}
-
-	async #renewEvidence(signal?: AbortSignal): Promise<void> {
-		this.#enclave = await attestEnclave(this.#host, this.#history, signal);
-		this.#keyHasChanged = false;
 	}
 }
 
@@ -545,7 +538,7 @@ async function attestEnclave(host: Host, history: History, signal: AbortSignal |
 	const attestAt = async (url: string, raceSignal?: AbortSignal) => {
 		const age = startTimer();
 		const enclave = acceptEnclave(await fetchAttestation(host, url, raceSignal), age, history);
-		if (isOutdated(enclave)) throw new AttestationError('replayed', 'key', 'the evidence took so long to arrive that its key may be outdated');
+		if (isOutdated(enclave)) throw new AttestationError('replayed', 'key', 'the evidence took over a minute to arrive, so it may be outdated');
 		return enclave;
 	};
 	for (let attempt = 1; ; attempt++) {

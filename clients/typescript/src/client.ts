@@ -1,7 +1,7 @@
 // The client for confidential functions. The Go package enclave/functions/internal/wire defines its messages.
 
 import { unlessAborted } from './abort.js';
-import { keyMaxAgeMs, startTimer } from './age.js';
+import { expired, keyMaxAgeMs, startTimer } from './age.js';
 import { requireWebCrypto } from './attest/errors.js';
 import { readJSON } from './body.js';
 import { framed, fromBase64, fromHex, parseHash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
@@ -128,7 +128,7 @@ export class Client {
 
 	// The next three promises are caches that concurrent calls share. Each is cleared if it fails. The time is from performance.now.
 	#runtimeKey: Promise<RuntimeKey> | undefined;
-	#runtimeKeyAge = () => Infinity;
+	#runtimeKeyAge = expired;
 	#runtimeInfo: Promise<RuntimeInfo> | undefined;
 	#runtimeInfoFetchedAt = 0;
 	#seenStates: Promise<SeenStates> | undefined;
@@ -140,7 +140,6 @@ export class Client {
 		checkOptionTypes(options);
 		this.#options = { ...options };
 		this.#hosts = new Endpoints(options.host);
-		if (!Number.isSafeInteger(options.deployment.min_epoch ?? 1)) throw new TypeError('the deployment has an invalid min_epoch');
 	}
 
 	/**
@@ -317,9 +316,6 @@ export class Client {
 	/** Only the key of a runtime under a policy can be rotated. */
 	get #keyRotates(): boolean { return this.#options.deployment.runtime.startsWith('POLICY:'); }
 
-	/** The query that informs a host of a rotation that it may not have noticed yet. */
-	get #keyVersionQuery(): string { return this.#keyVersion > 1 ? `?key_version=${this.#keyVersion}` : ''; }
-
 	/**
 	 * Returns the runtime's key, as the cluster has signed it. If the key can be rotated, the cluster has called it the newest within the
 	 * last minute. There is no fallback to an earlier answer, because the host can cause an outage.
@@ -350,10 +346,10 @@ export class Client {
 	#getRuntimeInfo(): Promise<RuntimeInfo> {
 		const fetchInfo = async (url: string, signal?: AbortSignal) => {
 			// The query names the project, so that a site of several hosts can return a session of the host that serves this project.
-			const query = this.#keyVersionQuery;
-			const separator = query === '' ? '?' : '&';
+			// It also informs the host of a rotation that it may not have noticed yet.
+			const rotation = this.#keyVersion > 1 ? `key_version=${this.#keyVersion}&` : '';
 			const project = encodeURIComponent(this.#options.deployment.project_id);
-			const response = await this.#fetchFromHost(`${url}/v1/runtime${query}${separator}project=${project}`, signal);
+			const response = await this.#fetchFromHost(`${url}/v1/runtime?${rotation}project=${project}`, signal);
 			const body = await readJSON(response, maxResponseSize);
 			const session = fromBase64(body.session);
 			const revision = Number(response.headers.get(revisionHeader) ?? oldestRuntime); // a gateway may have removed the header

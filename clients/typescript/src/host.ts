@@ -1,7 +1,6 @@
 // The HTTP requests to the untrusted host of an app, which relays evidence and encrypted messages.
 
-import { verifyAttestation, type Attested } from './appkey.js';
-import { maxDocumentSize } from './attest/document.js';
+import { maxDocumentSize, verifyAttestation, type Attested } from './attest/document.js';
 import { compilePolicy, type Policy } from './attest/policy.js';
 import { readBody, readJSON } from './body.js';
 import { toHex, type Bytes } from './bytes.js';

@@ -1,8 +1,7 @@
 export { App, type AppOptions, type Post } from './app.js';
-export { verifyAttestation, type Attested } from './appkey.js';
 export type { AzureClaims, Claims, NitroClaims, SGXClaims, TCBPart, TDXClaims } from './attest/claims.js';
 export type { AzureImage, Build, Code, Guest, Image, NitroEnclave, NitroInstance, Signer } from './attest/code.js';
-export { verifyQuote } from './attest/document.js';
+export { verifyAttestation, verifyQuote, type Attested } from './attest/document.js';
 export { AttestationError, type AttestationCode, type Stage } from './attest/errors.js';
 export type { Policy } from './attest/policy.js';
 export type { SNPClaims } from './attest/snp.js';

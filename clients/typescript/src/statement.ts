@@ -89,11 +89,13 @@ export async function verifyKeyStatement(statement: KeyStatement, expected: Expe
 
 	// 4. It is the newest key. A revoked build may know an earlier one, and nodes from before a recovery do not know of later rotations.
 	const version = k.version.counter;
-	if (k.epoch < minEpoch) throw refusal(`it is from epoch ${k.epoch}, but the deployment has min_epoch ${minEpoch}; the host uses outdated nodes`);
-	if (nonce === undefined) return { key: publicKey, version };
-	if (k.nonce === undefined) throw refusal('it has no nonce; ask the operator to upgrade the host, and check that gateways pass the query on');
-	if (k.nonce !== await rootOf(nonce, statement.nonce_path)) throw refusal('it answers another request; a gateway may have repeated it');
-	const newest = Math.max(k.newest_counter ?? Infinity, minVersion);
-	if (version < newest) throw refusal(`it has version ${version}, but the keys were rotated to ${newest}`);
+	const hasMinEpoch = k.epoch >= minEpoch; // false if min_epoch is not a number
+	if (!hasMinEpoch) throw refusal(`it is from epoch ${k.epoch}, but the deployment has min_epoch ${minEpoch}`);
+	if (nonce !== undefined) {
+		if (k.nonce === undefined) throw refusal('it has no nonce; ask the operator to upgrade the host, and check whether a gateway drops the query');
+		if (k.nonce !== await rootOf(nonce, statement.nonce_path)) throw refusal('it was made for another request; the host may be replaying it');
+		const newest = Math.max(k.newest_counter ?? Infinity, minVersion);
+		if (version < newest) throw refusal(`it has version ${version}, but the keys were rotated to ${newest}`);
+	}
 	return { key: publicKey, version };
 }

@@ -66,6 +66,7 @@ export async function run({ cluster, deployment }: { cluster: string; deployment
 
 	answer = honest;
 	await sendsNothing('nodes from before a recovery', load({ min_epoch: 2 }), 'min_epoch 2');
+	await sendsNothing('an invalid minimum', load({ min_epoch: NaN }), 'min_epoch NaN');
 	let longestPath = 0;
 	answer = async (url) => {
 		const statement = await (await fetch(url)).json() as KeyStatement;

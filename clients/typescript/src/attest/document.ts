@@ -1,9 +1,10 @@
 // The public functions that verify evidence and apply a policy to it. verifyQuote takes a quote. verifyAttestation takes an app's
 // attestation document, which holds a quote, its collateral, and the public key that the quote binds.
 
-import { equal, framed, toBytes, toHex, utf8, type Bytes } from '../bytes.js';
+import { equal, framed, sha256, toBytes, toHex, utf8, type Bytes } from '../bytes.js';
 import { strictBase64 } from './certificate.js';
 import type { Claims } from './claims.js';
+import { expectHex, refusal } from './code.js';
 import { parseCollateral, type AnyCollateral } from './collateral.js';
 import { AttestationError, Fault, step } from './errors.js';
 import { parseJson, type JsonObject } from './json.js';
@@ -85,7 +86,13 @@ function parseChallenge(base64: string): Bytes {
 }
 
 /** The claims and the public key of an enclave that satisfies a policy. */
-export interface Attested { claims: Claims; keyType: string; key: Bytes }
+export interface Attested {
+	claims: Claims;
+	keyType: string;
+	key: Bytes;
+	/** If this is true, use the key for at most a minute after you chose the challenge. */
+	keyRotates: boolean;
+}
 
 /**
  * Verifies an app's response to GET /attestation. Pass the 32 random bytes that the request had as its challenge. Without them, the
@@ -107,8 +114,14 @@ export async function verifyAttestation(document: string | Uint8Array, policy: P
 	if (claims.report_data !== toHex(new Uint8Array(wantReportData))) {
 		throw new AttestationError('wrong_key', 'key', 'the quote does not bind the document’s key');
 	}
-	if (challenge !== undefined && !challenges.some((c) => equal(c, challenge))) {
-		throw new AttestationError('replayed', 'key', 'the evidence was not made for this request');
+	const covers = (value: Uint8Array) => challenges.some((c) => equal(c, value));
+	if (challenge !== undefined && !covers(challenge)) throw new AttestationError('replayed', 'key', 'the evidence was not made for this request');
+
+	// With a mark among the challenges, the app says who else may know its key.
+	const hasMark = async (name: string) => covers(await sha256(utf8(`claviger/attestation/${name}/v1`)));
+	const pinsSigner = [policy.code].flat().some((code) => 'mrsigner' in code && expectHex(code.mrsigner, 32, 'mrsigner') === claims.sgx?.mrsigner);
+	if (await hasMark('key-of-signer') && !pinsSigner) {
+		throw refusal('wrong_code', 'the app’s key is bound to its signer, which can be the host', 'pin mrsigner, not mrenclave');
 	}
-	return { claims, keyType, key };
+	return { claims, keyType, key, keyRotates: await hasMark('key-rotates') };
 }

@@ -1,16 +1,16 @@
 // Verifies the quotes of SGX enclaves and of TDs against Intel's collateral.
 
-import { concat, equal, littleEndian, sha256, toHex, utf8, type Bytes } from '../bytes.js';
+import { concat, equal, sha256, toHex, utf8, type Bytes } from '../bytes.js';
 import { checkValidity, importP256Point, isSignedBy, parseCRL, type Clock, type CRL } from './certificate.js';
 import {
 	checkCRL, checkNotRevoked, checkSignerNotRevoked, intelRoot, verifyPCKChain, verifySigningChain, type PCKChain, type SigningChain,
 } from './chain.js';
-import type { Claims, SGXClaims, TCBPart, TDXClaims } from './claims.js';
+import type { Claims, TCBPart } from './claims.js';
 import { hashCollateral, type IntelCollateral } from './collateral.js';
 import { formatTime } from './der.js';
 import { Fault, step } from './errors.js';
 import { evaluateTCB, type ComponentTCB, type Evaluation } from './evaluate.js';
-import { parseSGXReport, type Quote, type SGXReport, type TDReport } from './quote.js';
+import { parseSGXReport, type Quote, type SGXReport } from './quote.js';
 import { matchesMasked, verifyQEIdentity, verifyTCBInfo, type QEIdentity, type TCBInfo } from './tcbinfo.js';
 
 /** Collateral whose signatures have been verified. */
@@ -52,7 +52,7 @@ export async function verifyIntelQuote(quote: Quote, collateral: IntelCollateral
 	await pendingSignature;
 
 	const { components, pceSVN } = chain.machine;
-	const platform = { components, pceSVN, qeSVN: qeReport.svn, td: quote.body.tdx };
+	const platform = { components, pceSVN, qeSVN: qeReport.claims.isv_svn, td: quote.body.tdx };
 	const evaluation = await step('tcb', () => evaluateTCB(verified.info, verified.identity, platform));
 	return intelClaims(quote, chain, verified, evaluation, rootID);
 }
@@ -97,7 +97,7 @@ async function verifyQEReport(quote: Quote, chain: PCKChain): Promise<SGXReport>
 
 function checkQEIdentity(report: SGXReport, identity: QEIdentity): void {
 	const hasSameFlags = matchesMasked(report.misc, identity.misc) && matchesMasked(report.attributes, identity.attributes);
-	const isSameProduct = equal(report.signer, identity.signer) && report.product === identity.product;
+	const isSameProduct = equal(report.signer, identity.signer) && report.claims.isv_prod_id === identity.product;
 	if (!hasSameFlags || !isSameProduct) throw new Fault('not_genuine', 'the quoting enclave does not match Intel’s collateral');
 }
 
@@ -116,8 +116,8 @@ async function intelClaims({ version, body }: Quote, chain: PCKChain, collateral
 	const { machine, caType } = chain;
 	const simulated = rootID !== intelRoot;
 	const teeClaims = body.sgx
-		? { debug: isDebug(body.sgx.attributes, sgxDebugBit), sgx: sgxClaims(body.sgx) }
-		: { debug: isDebug(body.tdx.attributes, tdDebugBit), tdx: tdxClaims(body.tdx) };
+		? { debug: isDebug(body.sgx.attributes, sgxDebugBit), sgx: body.sgx.claims }
+		: { debug: isDebug(body.tdx.attributes, tdDebugBit), tdx: body.tdx.claims };
 	return {
 		tee: body.sgx ? 'sgx' : 'tdx',
 		quote_version: version,
@@ -165,39 +165,5 @@ function collateralClaims(chain: PCKChain, { info, identity, rootCRL, pckCRL, si
 		root_crl_number: rootCRL.number,
 		pck_crl_number: pckCRL.number,
 		hash,
-	};
-}
-
-function sgxClaims(r: SGXReport): SGXClaims {
-	return {
-		mrenclave: toHex(r.enclave),
-		mrsigner: toHex(r.signer),
-		isv_prod_id: r.product,
-		isv_svn: r.svn,
-		attributes: toHex(r.attributes),
-		misc_select: littleEndian(r.misc),
-		cpu_svn: toHex(r.cpuSVN),
-		config_id: toHex(r.configID),
-		config_svn: r.configSVN,
-		isv_family_id: toHex(r.familyID),
-		isv_ext_prod_id: toHex(r.extProductID),
-	};
-}
-
-function tdxClaims(r: TDReport): TDXClaims {
-	return {
-		mrtd: toHex(r.td),
-		rtmr: r.registers.map(toHex),
-		mrseam: toHex(r.seam),
-		mrsignerseam: toHex(r.seamSigner),
-		seam_attributes: toHex(r.seamAttributes),
-		td_attributes: toHex(r.attributes),
-		xfam: toHex(r.xfam),
-		mrconfigid: toHex(r.configID),
-		mrowner: toHex(r.owner),
-		mrownerconfig: toHex(r.ownerConfig),
-		tee_tcb_svn: toHex(r.tcbSVN),
-		...r.tcbSVN2 && { tee_tcb_svn_2: toHex(r.tcbSVN2) },
-		...r.serviceTD && { mrservicetd: toHex(r.serviceTD) },
 	};
 }

@@ -1,6 +1,7 @@
 // Parses Intel's DCAP quotes: version 3 for SGX, version 4 for TDX, and version 5 for both. Their numbers are little endian.
 
-import { concat, littleEndian, toHex, type Bytes } from '../bytes.js';
+import { concat, isZero, littleEndian, toHex, type Bytes } from '../bytes.js';
+import type { SGXClaims, TDXClaims } from './claims.js';
 import { Fault } from './errors.js';
 
 /** The maximum size of evidence, in bytes. */
@@ -25,38 +26,24 @@ const certificationQEReport = 6;
 
 /** The report of an SGX enclave, which may be the quoting enclave (QE). */
 export interface SGXReport {
-	cpuSVN: Bytes;
 	misc: Bytes;
-	extProductID: Bytes;
 	attributes: Bytes;
-	enclave: Bytes;
 	signer: Bytes;
-	configID: Bytes;
-	product: number;
-	svn: number;
-	configSVN: number;
-	familyID: Bytes;
 	reportData: Bytes;
+	claims: SGXClaims;
 }
 
 /** The report of a TD. */
 export interface TDReport {
 	/** The SVNs at the launch of the TD. */
 	tcbSVN: Bytes;
-	seam: Bytes;
 	seamSigner: Bytes;
 	seamAttributes: Bytes;
 	attributes: Bytes;
-	xfam: Bytes;
-	td: Bytes;
-	configID: Bytes;
-	owner: Bytes;
-	ownerConfig: Bytes;
-	registers: Bytes[];
 	reportData: Bytes;
-	/** The current SVNs. Only TDX 1.5 reports this field and the next. */
+	/** The current SVNs. Only TDX 1.5 reports them. */
 	tcbSVN2: Bytes | undefined;
-	serviceTD: Bytes | undefined;
+	claims: TDXClaims;
 }
 
 /** A parsed but unverified quote. */
@@ -103,43 +90,53 @@ class FieldReader {
 }
 
 export function parseSGXReport(raw: Bytes): SGXReport {
-	const r = new FieldReader(raw);
-	const cpuSVN = r.bytes(16);
-	const misc = r.bytes(4);
-	r.skip(12);
-	const extProductID = r.bytes(16);
-	const attributes = r.bytes(16);
-	const enclave = r.bytes(32);
-	r.skip(32);
-	const signer = r.bytes(32);
-	r.skip(32);
-	const configID = r.bytes(64);
-	const product = r.number(2);
-	const svn = r.number(2);
-	const configSVN = r.number(2);
-	r.skip(42);
-	const familyID = r.bytes(16);
-	const reportData = r.bytes(64);
-	return { cpuSVN, misc, extProductID, attributes, enclave, signer, configID, product, svn, configSVN, familyID, reportData };
+	const bytesAt = (offset: number, size: number) => raw.subarray(offset, offset + size);
+	const misc = bytesAt(16, 4);
+	const attributes = bytesAt(48, 16);
+	const signer = bytesAt(128, 32);
+	const claims = {
+		mrenclave: toHex(bytesAt(64, 32)),
+		mrsigner: toHex(signer),
+		isv_prod_id: littleEndian(bytesAt(256, 2)),
+		isv_svn: littleEndian(bytesAt(258, 2)),
+		attributes: toHex(attributes),
+		misc_select: littleEndian(misc),
+		cpu_svn: toHex(bytesAt(0, 16)),
+		config_id: toHex(bytesAt(192, 64)),
+		config_svn: littleEndian(bytesAt(260, 2)),
+		isv_family_id: toHex(bytesAt(304, 16)),
+		isv_ext_prod_id: toHex(bytesAt(32, 16)),
+	};
+	return { misc, attributes, signer, reportData: bytesAt(320, 64), claims };
 }
 
 function parseTDReport(r: FieldReader, isTDX15: boolean): TDReport {
-	return {
-		tcbSVN: r.bytes(16),
-		seam: r.bytes(48),
-		seamSigner: r.bytes(48),
-		seamAttributes: r.bytes(8),
-		attributes: r.bytes(8),
-		xfam: r.bytes(8),
-		td: r.bytes(48),
-		configID: r.bytes(48),
-		owner: r.bytes(48),
-		ownerConfig: r.bytes(48),
-		registers: [0, 1, 2, 3].map(() => r.bytes(48)),
-		reportData: r.bytes(64),
-		tcbSVN2: isTDX15 ? r.bytes(16) : undefined,
-		serviceTD: isTDX15 ? r.bytes(48) : undefined,
+	const readHash = () => toHex(r.bytes(48));
+	const tcbSVN = r.bytes(16);
+	const mrseam = readHash();
+	const seamSigner = r.bytes(48);
+	const seamAttributes = r.bytes(8);
+	const attributes = r.bytes(8);
+	const claims: TDXClaims = {
+		tee_tcb_svn: toHex(tcbSVN),
+		mrseam,
+		mrsignerseam: toHex(seamSigner),
+		seam_attributes: toHex(seamAttributes),
+		td_attributes: toHex(attributes),
+		xfam: toHex(r.bytes(8)),
+		mrtd: readHash(),
+		mrconfigid: readHash(),
+		mrowner: readHash(),
+		mrownerconfig: readHash(),
+		rtmr: [0, 1, 2, 3].map(readHash),
 	};
+	const reportData = r.bytes(64);
+	const tcbSVN2 = isTDX15 ? r.bytes(16) : undefined;
+	if (tcbSVN2) {
+		claims.tee_tcb_svn_2 = toHex(tcbSVN2);
+		claims.mrservicetd = readHash();
+	}
+	return { tcbSVN, seamSigner, seamAttributes, attributes, reportData, tcbSVN2, claims };
 }
 
 /** Removes the zeros that many quote services append to a quote. Any other input is returned unchanged. */
@@ -158,7 +155,7 @@ export function unpadded(raw: Bytes): Bytes {
 		throw e;
 	}
 	const size = raw.length - r.remaining;
-	return raw.subarray(size).every((b) => b === 0) ? raw.subarray(0, size) : raw;
+	return isZero(raw.subarray(size)) ? raw.subarray(0, size) : raw;
 }
 
 /** Parses a whole quote. It refuses inconsistent lengths and trailing bytes. */
