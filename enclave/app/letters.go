@@ -2,6 +2,7 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"path"
@@ -13,12 +14,12 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/enclave/webhost"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this
 // key, so its versions need no hold.
 type letterKey struct {
-	version     uint64
 	identity    *mail.Identity
 	attestation http.Handler // serves the attestation of this version's public key
 }
@@ -35,7 +36,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	if err != nil {
 		return err
 	}
-	ring, err := workloadkeys.NewRing(ctx, a.policyKeys, a.cfg.Name+"/letters", a.newLetterKey)
+	ring, err := workloadkeys.NewRing(ctx, a.policyKeys, a.letterKeyName(), a.newLetterKey)
 	if err != nil {
 		return fmt.Errorf("app: getting the mail key: %w", a.explainRefusal(ctx, err))
 	}
@@ -69,7 +70,6 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 }
 
 func (a *App) newLetterKey(_ context.Context, version uint64, key secret.Key) (k letterKey, err error) {
-	k.version = version
 	k.identity, err = mail.NewIdentity(key)
 	if err != nil {
 		return k, err
@@ -77,7 +77,7 @@ func (a *App) newLetterKey(_ context.Context, version uint64, key secret.Key) (k
 	recipient := k.identity.Recipient()
 	source, err := attested.NewSource(attested.Config{
 		Quote: func(ctx context.Context, reportData [64]byte) ([]byte, error) {
-			if err := a.letterKeys.Load().checkNewest(ctx, version); err != nil {
+			if err := a.checkNewestLetterKey(ctx, version, api.ID(reportData[:32])); err != nil {
 				return nil, err
 			}
 			return a.TEE.Quote(ctx, reportData)
@@ -96,17 +96,29 @@ func (a *App) newLetterKey(_ context.Context, version uint64, key secret.Key) (k
 	return k, err
 }
 
-// checkNewest asks the cluster whether a version is the newest. Otherwise a host could hide a rotation from the app, which would
-// keep attesting a key that a revoked build knows.
-func (keys letterKeys) checkNewest(ctx context.Context, version uint64) error {
-	if err := keys.Refresh(ctx); err != nil {
+// newestKeyTimeout limits the request of checkNewestLetterKey.
+const newestKeyTimeout = 3 * time.Second
+
+// checkNewestLetterKey asks the cluster whether a version is the newest, as a sender would. Otherwise a host could hide a rotation
+// from the app, which would keep attesting a key that a revoked build knows. Ring.Refresh would not do: it succeeds while a restore
+// may have lost a rotation, and anonymous callers can fill its queue.
+func (a *App) checkNewestLetterKey(ctx context.Context, version uint64, nonce api.ID) error {
+	if !workloadkeys.Rotates(a.policyKeys) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, newestKeyTimeout)
+	defer cancel()
+	newest, err := a.policyKeys.NewestPublicKey(ctx, a.letterKeyName(), nonce)
+	if err != nil {
 		return fmt.Errorf("the cluster has not confirmed the newest mail key: %w", err)
 	}
-	if newest := keys.Newest().version; newest != version {
-		return fmt.Errorf("the mail key was just rotated to version %d", newest)
+	if counter := newest.Version.Counter; counter != version {
+		return errors.Join(fmt.Errorf("the mail key was just rotated to version %d", counter), a.letterKeys.Load().Refresh(ctx))
 	}
 	return nil
 }
+
+func (a *App) letterKeyName() string { return a.cfg.Name + "/letters" }
 
 // listIdentities implements mailbox.Config.Versions.
 func (keys letterKeys) listIdentities(ctx context.Context, refresh bool) (list []*mail.Identity, err error) {

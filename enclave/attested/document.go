@@ -82,6 +82,9 @@ type Proof struct {
 	KeyType   string // such as "x25519"
 	PublicKey []byte
 	Verified  *attest.Verified
+	// KeyRotates is the Source's Config.KeyRotates. If it is true, use the key for at most a minute after you chose the challenge,
+	// because a revoked build may know an earlier version.
+	KeyRotates bool
 }
 
 // Verify parses a document, checks it against e, and returns the public key that it proves.
@@ -125,7 +128,7 @@ func Verify(raw []byte, e Expect) (*Proof, error) {
 	if err := d.checkSigner(verified, e.Constraint); err != nil {
 		return nil, err
 	}
-	return &Proof{KeyType: d.KeyType, PublicKey: d.PublicKey, Verified: verified}, nil
+	return &Proof{KeyType: d.KeyType, PublicKey: d.PublicKey, Verified: verified, KeyRotates: rotationMark.isIn(d.Challenges...)}, nil
 }
 
 // findCollateral returns the caller's own collateral, or else the document's.

@@ -48,10 +48,3 @@ func (d *document) checkSigner(verified *attest.Verified, constraint policy.Cons
 	}
 	return nil
 }
-
-// KeyRotates reports whether a document that Verify has accepted comes from a Source with Config.KeyRotates. A sender must then use
-// the key for at most a minute after it chose the challenge, because a revoked build may know an earlier version.
-func KeyRotates(raw []byte) bool {
-	d, err := parseDocument(raw)
-	return err == nil && rotationMark.isIn(d.Challenges...)
-}

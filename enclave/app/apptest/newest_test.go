@@ -40,10 +40,27 @@ func TestAppAttestsOnlyItsNewestKey(t *testing.T) {
 	if newest := mustGet(running.fetchMailKey(t.Context()))(t); !bytes.Equal(proof.PublicKey, newest.Bytes()) {
 		t.Error("the app has attested the key from before the rotation")
 	}
-	host := client.HTTP{URL: running.App.URL + "/enclave"}
-	if document := mustGet(host.Attestation(t.Context(), make([]byte, attested.ChallengeSize)))(t); !attested.KeyRotates(document) {
+	if !proof.KeyRotates {
 		t.Error("the document does not tell clients to ask again")
 	}
+}
+
+// Until the repair is complete, the cluster may lack a rotation.
+func TestAppAttestsNoKeyDuringARepair(t *testing.T) {
+	t.Parallel()
+	site, cfg := New(t), appWithMailbox()
+	bound := site.Policy(cfg)
+	cfg.Policy = bound.Constraint()
+	running := site.Machine("m").Start(cfg)
+	site.LoseCluster()
+	site.recoverWithLoss()
+	mustGet(running.App.Cluster.Policy(t.Context(), bound.id.String()))(t) // waits until the app has found the new nodes
+	host := client.HTTP{URL: running.App.URL + "/enclave"}
+	if _, err := host.Attestation(t.Context(), make([]byte, attested.ChallengeSize)); err == nil {
+		t.Error("the app has attested its key before the policy was confirmed")
+	}
+	confirmPolicy(t, bound)
+	mustGet(attestApp(t, running, imageOf(cfg).Constraint()))(t)
 }
 
 // The host signs the genuine code with its own key, and so can obtain the keys of that instance.

@@ -77,7 +77,6 @@ type Client struct {
 	recipient     *mail.Recipient // the app's public key
 	proof         *attested.Proof // the verified evidence for recipient; nil with Config.Recipient
 	recipientTime time.Time       // when the request for recipient began
-	keyRotates    bool            // the evidence says that recipient can be rotated
 }
 
 // New checks the configuration, and returns a Client. It does not connect.
@@ -176,7 +175,7 @@ func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient)
 
 	c.mu.Lock()
 	cached := c.recipient
-	isRecent := c.isRecent(c.recipientTime, c.keyRotates || c.cfg.AskKey != nil)
+	isRecent := c.isRecent(c.recipientTime, c.cfg.AskKey != nil || (c.proof != nil && c.proof.KeyRotates))
 	c.mu.Unlock()
 	switch {
 	case cached != nil && cached != rejected && isRecent:
@@ -201,15 +200,15 @@ func (c *Client) isRecent(requestedAt time.Time, rotates bool) bool {
 // refreshEvidence verifies new evidence of the app, and makes its key the current one. The caller holds recipientLock.
 func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
 	began := c.cfg.Clock()
-	proof, rotates, err := c.attestApp(ctx)
+	proof, err := c.attestApp(ctx)
 	// If the collateral is outdated, try again, because another instance of the app may have the newest.
 	for attempt := 1; errors.Is(err, ErrCollateral) && attempt < maxAttempts; attempt++ {
-		proof, rotates, err = c.attestApp(ctx)
+		proof, err = c.attestApp(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if rotates && !c.isRecent(began, rotates) {
+	if proof.KeyRotates && !c.isRecent(began, proof.KeyRotates) {
 		return nil, errors.New("client: the app's evidence took over a minute to arrive, so its key may have been rotated; try again")
 	}
 	suite, err := mail.ParseSuite(proof.KeyType)
@@ -231,7 +230,6 @@ func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
 	c.recipient = recipient
 	c.proof = proof
 	c.recipientTime = began
-	c.keyRotates = rotates
 	return recipient, nil
 }
 
@@ -270,8 +268,8 @@ func (c *Client) checkCollateralRecent(proof *attested.Proof) error {
 }
 
 // attestApp requests and verifies the app's evidence. The evidence must cover a new challenge, so that the host cannot replay older
-// evidence. It also reports whether the key can be rotated.
-func (c *Client) attestApp(ctx context.Context) (_ *attested.Proof, rotates bool, _ error) {
+// evidence.
+func (c *Client) attestApp(ctx context.Context) (*attested.Proof, error) {
 	expect := attested.Expect{
 		Verifier:   c.cfg.Verifier,
 		Constraint: c.cfg.Constraint,
@@ -285,7 +283,7 @@ func (c *Client) attestApp(ctx context.Context) (_ *attested.Proof, rotates bool
 		return err
 	})
 	if err != nil {
-		return nil, false, fmt.Errorf("client: asking for evidence: %w", err)
+		return nil, fmt.Errorf("client: asking for evidence: %w", err)
 	}
 
 	if c.cfg.Collateral != nil {
@@ -295,9 +293,9 @@ func (c *Client) attestApp(ctx context.Context) (_ *attested.Proof, rotates bool
 	expect.Now = c.cfg.Clock()
 	proof, err := attested.Verify(raw, expect)
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
-	return proof, attested.KeyRotates(raw), c.checkCollateralRecent(proof)
+	return proof, c.checkCollateralRecent(proof)
 }
 
 const (
