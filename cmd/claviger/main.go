@@ -98,8 +98,9 @@ exit with 4 while others must sign.`,
 // devCommand returns 'claviger dev', with a warning if other commands in this shell would not find its cluster.
 func devCommand(s *cli.Streams) *cobra.Command {
 	cmd := dev.DevCommand(s)
-	cmd.PreRun = func(*cobra.Command, []string) {
-		if selected := s.Getenv(connect.ClusterVariable); selected != "" {
+	dev.AcceptCommand(cmd, s, guest.Commands)
+	cmd.PreRun = func(_ *cobra.Command, args []string) {
+		if selected := s.Getenv(connect.ClusterVariable); selected != "" && len(args) == 0 {
 			s.Notice("warning: " + connect.ClusterVariable + " directs commands to " + selected + "; unset it to work with the cluster of 'claviger dev'")
 		}
 	}

@@ -144,16 +144,20 @@ func startDev(ctx context.Context, o *DevOptions, listener net.Listener, permitt
 	if err != nil {
 		return nil, err
 	}
-	d := &Dev{
-		World:    filepath.Join(o.Dir, "world.json"),
-		Cluster:  filepath.Join(o.Dir, "cluster.json"),
-		Operator: filepath.Join(o.Dir, "dev-operator.key"),
-		unlock:   unlock,
-	}
+	d := newDev(o.Dir, unlock)
 	if err := d.start(ctx, o, listener, permitted); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
+}
+
+func newDev(dir string, unlock func() error) *Dev {
+	return &Dev{
+		World:    filepath.Join(dir, "world.json"),
+		Cluster:  filepath.Join(dir, "cluster.json"),
+		Operator: filepath.Join(dir, "dev-operator.key"),
+		unlock:   unlock,
+	}
 }
 
 func (d *Dev) start(ctx context.Context, o *DevOptions, listener net.Listener, permitted egress.Permissions) error {

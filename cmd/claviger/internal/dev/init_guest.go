@@ -1,6 +1,8 @@
 package dev
 
 import (
+	"fmt"
+	"io"
 	"slices"
 	"strings"
 
@@ -37,11 +39,23 @@ key next to the cluster file approves changes and writes secrets. For other clus
 			if err := g.Register(cmd.Context(), &f); err != nil {
 				return err
 			}
-			return s.Print(g, g.PrintText)
+			return s.Print(g, func(w io.Writer) {
+				g.PrintText(w)
+				printAgentCommand(w, g, kind)
+			})
 		},
 	}
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&kind, "kind", guestKinds[0], "`kind` of the simulated guest: tdx, sgx for Gramine, or nitro-tpm or nitro with 'claviger dev --aws'")
 	cli.Choices(cmd, "kind", guestKinds...)
 	return cmd
+}
+
+func printAgentCommand(w io.Writer, g *devpolicy.Guest, kind string) {
+	kindFlag := ""
+	if kind != guestKinds[0] {
+		kindFlag = " --kind " + kind
+	}
+	fmt.Fprint(w, "\nOr start a program that seals and signs with the package claviger for Python or Node; see docs/reference/packages.md:\n\n")
+	fmt.Fprintf(w, "  claviger agent --machine vm%s --image %s --policy %s -- python3 app.py\n", kindFlag, g.Image, g.Name)
 }
