@@ -155,7 +155,7 @@ func (u *userShell) portFlags(line string) string {
 		"claviger app call": fmt.Sprintf(" --url http://127.0.0.1:%d", u.port+302),
 		"claviger sim init": fmt.Sprintf(" --port %d", u.port),
 	} {
-		if strings.HasPrefix(line, start) {
+		if strings.HasPrefix(line, start) && !strings.HasPrefix(line, "claviger dev -- ") {
 			return flags
 		}
 	}

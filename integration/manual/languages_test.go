@@ -12,21 +12,22 @@ import (
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/shelltest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const languagesTutorial = "docs/tutorials/sealing-any-language.md"
 
-// tutorialPrograms are the programs of that tutorial, by the language of their code blocks.
-var tutorialPrograms = map[string]struct{ interpreter, file string }{
-	"python": {"python3", "app.py"},
-	"js":     {"node", "app.mjs"},
-	"java":   {"java", "App.java"},
+// tutorialPrograms are the programs that seal a file, by the language of their code blocks.
+var tutorialPrograms = map[string]struct{ page, interpreter, file string }{
+	"python": {languagesTutorial, "env PYTHONPATH=packages python3", "app.py"},
+	"js":     {languagesTutorial, "node", "app.mjs"},
+	"java":   {"docs/reference/agent.md", "java", "App.java"},
 }
 
 func followSealingInAnyLanguage(r *pageReader) {
-	shelltest.NeedPrograms(r.t, debianPython, "node", "java")
+	r.installPackages(fromCheckout())
 	r.followPage(languagesTutorial)
 }
 
@@ -85,10 +86,11 @@ func newLanguagesSite(t *testing.T) *languagesSite {
 		}
 	})
 	s.goProgram = &guideSealer{site: s.guideSite, pin: s.mustRun("claviger policy show %s --pin 2>/dev/null", guidePolicy)}
-	page := repo.ReadFile(t, languagesTutorial)
 	for language, program := range tutorialPrograms {
-		s.writeFile(program.file, markdowntest.First(t, page, language))
+		s.writeFile(program.file, markdowntest.First(t, repo.ReadFile(t, program.page), language))
 	}
+	s.mustRun("mkdir node_modules packages && cp -R '%s' node_modules/claviger && cp -R '%s' packages",
+		harness.Checkout("clients/node"), harness.Checkout("clients/python/claviger"))
 	s.mustRun("javac App.java")
 	s.secretItem() // the recovery guide expects a journal of the policy's writer
 	return s

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/integration/internal/repo"
-	"github.com/claviger/claviger/integration/internal/shelltest"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
@@ -44,8 +43,8 @@ func followSealing(r *pageReader) {
 }
 
 func followState(r *pageReader) {
-	shelltest.NeedPrograms(r.t, debianPython)
+	r.installPackages(fromCheckout())
 	r.followPage("docs/tutorials/state.md")
 	r.runCommand("rm orders/data/counter.state && ! go run -C orders .", "not the newest state: the blob is missing")
-	r.runCommand("! "+ordersAgent+"-- python3 counter.py", `--accept.*"stale"`)
+	r.runCommand("! "+ordersAgent+"-- python3 counter.py", `Error: stale: .*--accept`)
 }

@@ -35,7 +35,7 @@ type pageReader struct {
 }
 
 var (
-	pageStep       = regexp.MustCompile("(?s)Stop the (?:app|function host) with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js)|(?:[Aa]pp|counter|stream)\\.(?:py|mjs|java))`:\n\n)?" + markdowntest.BlockPattern)
+	pageStep       = regexp.MustCompile("(?s)Stop the (?:app|function host) with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js)|(?:app|counter|stream|test_counter|counter\\.test)\\.(?:py|mjs))`:\n\n)?" + markdowntest.BlockPattern)
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|api|sim pcs)\b|^(clavigerd|claviger-fn)-sim |notes/notes$`)

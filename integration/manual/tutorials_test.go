@@ -25,6 +25,7 @@ import (
 //
 //   - No command has a terminal or any input, so none can ask a question.
 //   - The commands are installed in a temporary folder. python3 is Debian's, which has the packages that the pages require.
+//   - The packages for Python and Node are installed as installPackages says.
 //   - The environment is the test's, with its home folder and Go's settings and caches, but without Claviger's variables.
 //   - If GOFLAGS has -trimpath, 'init app' and 'init seal' get --source, as install.md tells the reader of a release binary.
 //   - Each command of a console block has a shell of its own. Variables and the folder carry over, also to what the page calls another terminal.
