@@ -38,7 +38,7 @@ See docs/how-to/audit.md.`,
 	flags.StringVar(&f.Name, "name", "", "show only the key or secret with this `name`, and the gaps and refusals that name none")
 	flags.StringVar(&f.Cursor, "cursor", "", "`file` that stores how far the trail was printed; created on the first run")
 	flags.BoolVar(&f.Follow, "follow", false, "keep printing new lines, and wait for the cluster during an outage")
-	cmd.AddCommand(grantCommand(s), verifyCommand(s))
+	cmd.AddCommand(grantCommand(s), verifyCommand(s), reportCommand(s))
 	return cmd
 }
 
@@ -78,5 +78,30 @@ that a file is complete: compare the file with the cluster's trail for that.`,
 	cmd.Flags().StringVar(&f.Log, "log", "", "`directory` or address of the published log")
 	cmd.Flags().StringVar(&f.Witnesses, "witnesses", "", "`file` with the log's witnesses and their quorum")
 	cmd.Flags().BoolVar(&f.Partial, "partial", false, "accept missing numbers, as in lines that were selected with --name")
+	return cmd
+}
+
+func reportCommand(s *cli.Streams) *cobra.Command {
+	var f audittrail.PeriodFlags
+	cmd := &cobra.Command{
+		Use: "report POLICY", Short: "Report which builds could obtain keys in a period, who signed for that, and which did",
+		Long: `Joins the policy's history with its audit trail. The cluster keeps only the recent part of both, so the command also reads the
+journal beside --key, further journals, and the files of a log collector. Whatever they all lack appears as a GAP.
+
+The exit code is 1 if the period has a gap or a key release that no known statement explains, or if an input was not used.
+See docs/how-to/audit.md#report-on-a-period.`,
+		Example: `  claviger audit report acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519 --since 2026-10-01 --until 2026-12-31 \
+      --journal bob.journal --trail orders.jsonl`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return f.Run(cmd.Context(), s, args[0]) },
+	}
+	flags := cmd.Flags()
+	f.Cluster.Register(s, flags)
+	flags.StringVar(&f.Key, "key", "", keyHelp)
+	flags.StringVar(&f.Grant, "grant", "", "`file` from 'claviger audit grant', instead of --key")
+	flags.StringVar(&f.Since, "since", "", "start at this `time`: a date in UTC, RFC 3339, or an age such as 90d")
+	flags.StringVar(&f.Until, "until", "", "end at this `time`: RFC 3339, or a date in UTC, which is included")
+	flags.StringArrayVar(&f.Journals, "journal", nil, "`file` with an approver's journal; may be repeated")
+	flags.StringArrayVar(&f.Trails, "trail", nil, "`file` with lines of 'claviger audit --json', or - for standard input; may be repeated")
 	return cmd
 }

@@ -69,6 +69,17 @@ type verifier struct {
 
 // checkLines fills the report. It returns an error only if the input or the log cannot be read.
 func (v *verifier) checkLines(ctx context.Context, in io.Reader) error {
+	if err := scanLines(ctx, in, v.checkLine); err != nil {
+		return err
+	}
+	for _, p := range v.report.Policies {
+		p.checkNumbers(&v.report)
+	}
+	return nil
+}
+
+// scanLines calls use for each line of a saved trail that is not empty, with its number in the file.
+func scanLines(ctx context.Context, in io.Reader, use func(n int, raw []byte) error) error {
 	text := bufio.NewReader(textfile.NewReader(in))
 	if err := checkFileKind(text); err != nil {
 		return err
@@ -81,15 +92,12 @@ func (v *verifier) checkLines(ctx context.Context, in io.Reader) error {
 		if len(raw) == 0 {
 			continue
 		}
-		if err := v.checkLine(n, raw); err != nil {
+		if err := use(n, raw); err != nil {
 			return fmt.Errorf("line %d: %w", n, err)
 		}
 	}
 	if errors.Is(lines.Err(), bufio.ErrTooLong) {
 		return fmt.Errorf("line %d has more than %d bytes: the file must have one JSON object per line", n, maxLine)
-	}
-	for _, p := range v.report.Policies {
-		p.checkNumbers(&v.report)
 	}
 	return errors.Join(lines.Err(), ctx.Err())
 }
@@ -144,6 +152,9 @@ func (v *verifier) checkLine(n int, raw []byte) error {
 // parseLine decodes a line, and compares the readable members of a release with its record. It refuses unknown and repeated
 // members, which another program could read in place of the verified ones.
 func parseLine(raw []byte) (l line, _ error) {
+	if l, ok := reproduceRelease(raw); ok {
+		return l, nil
+	}
 	if !json.Valid(raw) || raw[0] != '{' {
 		return l, errors.New("it is not one JSON object in UTF-8, as 'claviger audit --json' prints it")
 	}
@@ -166,6 +177,25 @@ func parseLine(raw []byte) (l line, _ error) {
 		return l, fmt.Errorf("it differs from its record in %s", strings.Join(edited, ", "))
 	}
 	return l, nil
+}
+
+// reproduceRelease is a faster way to accept a release that is byte for byte what 'claviger audit --json' prints for its record.
+// It need not find the members reliably, because it compares the whole line afterwards.
+func reproduceRelease(raw []byte) (_ line, ok bool) {
+	_, name, _ := bytes.Cut(raw, []byte(`"policy":"`))
+	name, _, _ = bytes.Cut(name, []byte(`"`))
+	_, lastMembers, _ := bytes.Cut(raw, []byte(`,"number":`))
+	var saved line
+	if json.Unmarshal(append([]byte(`{"number":`), lastMembers...), &saved) != nil || saved.Leaf == nil || saved.Number == 0 {
+		return line{}, false
+	}
+	l, err := releaseLine(api.AuditLine{Number: saved.Number, Index: *saved.Leaf, Record: saved.Record, Opening: saved.Opening})
+	if err != nil {
+		return line{}, false
+	}
+	l.Policy = string(name)
+	printed, err := json.Marshal(&l)
+	return l, err == nil && bytes.Equal(printed, raw)
 }
 
 // differingMembers uses reflection, so that no member can be left out of the comparison.

@@ -173,15 +173,20 @@ func (r *record) position() uint64 {
 	return r.parent.position() + 1
 }
 
+// sortedRecords returns all records in the order of their epochs and positions.
+func (h *History) sortedRecords() []*record {
+	return slices.SortedFunc(maps.Values(h.byID), func(a, b *record) int {
+		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.position(), b.position()), slices.Compare(a.id[:], b.id[:]))
+	})
+}
+
 // selectRecords fills h.records with the statements that are in force, or may have been before a loss. It drops a statement
 // that is not marked as applied if its position is below completeFrom, because the cluster may merely have forgotten it.
 //
 // A document confers authority only if its record is certain, so one approver cannot forge a quorum by naming more approvers.
 // A statement whose predecessor is unknown is never certain, because nothing shows who was allowed to sign it.
 func (h *History) selectRecords(completeFrom uint64) {
-	all := slices.SortedFunc(maps.Values(h.byID), func(a, b *record) int {
-		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.position(), b.position()), slices.Compare(a.id[:], b.id[:]))
-	})
+	all := h.sortedRecords()
 	latest := h.inForce
 	for _, r := range all {
 		r.before = r.documentBefore(latest)

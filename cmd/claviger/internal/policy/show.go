@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 	"time"
 
@@ -13,13 +14,16 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/sealing"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 	cmd := policyShowCommand(s)
 	cmd.Use = "history POLICY"
-	cmd.Short = "List who changed a policy, and when: 'policy show --history'"
+	cmd.Short = "List who changed a policy, and when"
+	cmd.Long = `Shows a policy with the statements that the cluster still stores, and verifies that enough approvers have signed each.
+A restore that lost entries appears as a GAP. For older and lost statements, use 'claviger audit report'.`
 	cmd.Example = "  claviger policy history acme/orders --cluster cluster.json"
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cmd.Flags().Set("history", "true") }
 	return cmd
@@ -30,10 +34,10 @@ func policyShowCommand(s *cli.Streams) *cobra.Command {
 	var history, document, constraint, pin bool
 	var sealOffline time.Duration
 	cmd := &cobra.Command{
-		Use: "show POLICY", Short: "Show a policy's allowed builds, pending statements and history",
-		Long: `Shows a policy by name or id. --history lists who changed what and when, and verifies that each change was signed by enough
-approvers. --document prints the current policy as YAML, which you can edit and pass to 'claviger policy propose'.`,
-		Example: `  claviger policy show acme/orders --cluster cluster.json --history
+		Use: "show POLICY", Short: "Show a policy's allowed builds and pending statements",
+		Long: `Shows a policy by name or id. --document prints the current policy as YAML, which you can edit and pass to
+'claviger policy propose'. 'claviger policy history' also lists who changed what, and when.`,
+		Example: `  claviger policy show acme/orders --cluster cluster.json
   claviger policy show acme/orders --cluster cluster.json --document >orders.yaml`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -72,12 +76,23 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 					return err
 				}
 
-				return s.Print(life, func(w io.Writer) { writeLife(w, life, history) })
+				losses := lossesSince(events[0], v.Now.Losses)
+				result := struct {
+					*admin.Life
+					Losses []uint64 `json:"losses,omitempty"`
+				}{life, losses}
+				return s.Print(result, func(w io.Writer) {
+					writeLife(w, life)
+					if history {
+						writeHistory(w, life, events, losses)
+					}
+				})
 			})
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().BoolVar(&history, "history", false, "also list what was changed, when and by whom")
+	_ = cmd.Flags().MarkHidden("history") // the flag exists; released scripts use it in place of 'policy history'
 	cmd.Flags().BoolVar(&constraint, "constraint", false, "print only the policy's constraint")
 	cmd.Flags().BoolVar(&pin, "pin", false, "print only claviger.json, which pins the cluster and the policy for claviger.Open in Go")
 	cmd.Flags().DurationVar(&sealOffline, "seal-offline", 0, "with --pin: let the program seal for this long in an outage, in which a host can hide a rotation")
@@ -85,7 +100,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 	return cmd
 }
 
-func writeLife(w io.Writer, l *admin.Life, history bool) {
+func writeLife(w io.Writer, l *admin.Life) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s, id %s", l.Name, l.ID)
 	if l.Unconfirmed {
@@ -109,18 +124,39 @@ func writeLife(w io.Writer, l *admin.Life, history bool) {
 		table.List("signed by", o.Signed)
 		table.List("rejected by", o.Rejected)
 	}
-	if !history {
-		return
+}
+
+// lossesSince returns the epochs that began with a loss of entries, unless they precede the policy's creation.
+func lossesSince(oldest govern.Event, losses []api.LossyRecovery) (epochs []uint64) {
+	for _, loss := range losses {
+		if oldest.Kind != govern.Create || loss.Epoch > oldest.Epoch {
+			epochs = append(epochs, loss.Epoch)
+		}
+	}
+	return epochs
+}
+
+// writeHistory lists the statements, with each loss in its place. events and l.History correspond by index.
+func writeHistory(w io.Writer, l *admin.Life, events []govern.Event, losses []uint64) {
+	table := cli.Rows{W: w}
+	report := fmt.Sprintf("'claviger audit report %s' reads them from the approvers' journals", l.Name)
+	writeLossesUpTo := func(epoch uint64) {
+		for ; len(losses) > 0 && losses[0] <= epoch; losses = losses[1:] {
+			fmt.Fprintln(w)
+			table.Add("GAP", "epoch %d began with a restore that may have lost statements; %s", losses[0], report)
+		}
 	}
 	if l.Forgotten > 0 {
-		fmt.Fprintf(w, "\n%d older statements are no longer stored\n", l.Forgotten)
+		fmt.Fprintf(w, "\n%d older statements are no longer stored; %s\n", l.Forgotten, report)
 	}
-	for _, e := range l.History {
+	for i, e := range l.History {
+		writeLossesUpTo(events[i].Epoch)
 		fmt.Fprintln(w)
 		table.Add(fmt.Sprintf("%d. %s", e.Number, e.Kind), "%s, %s", e.Time.Format(time.RFC3339), e.Statement)
 		table.List("says", e.Says)
 		table.List("signed by", e.Signed)
 	}
+	writeLossesUpTo(math.MaxUint64)
 }
 
 // describeBuilds returns a line for each build, with the words by which 'claviger policy revoke' removes it.
