@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -68,6 +69,21 @@ func VersionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []KeyVer
 	return list
 }
 
+// WithBuildName appends to a line of the inventory the name that the policy has, or has had, for a build. b may be nil.
+func WithBuildName(line string, b *api.Build, h buildmatch.History) string {
+	if b == nil {
+		return line
+	}
+	standing := h.StandingOf(buildmatch.OfUsage(*b), nil)
+	switch {
+	case standing.Name == "" || standing.Label() != standing.Name:
+		return line
+	case standing.Status == buildmatch.Revoked:
+		return line + " (" + standing.Name + ", revoked)"
+	}
+	return line + " (" + standing.Name + ")"
+}
+
 // Inventory lists the holders that need a policy's keys, and the builds that have obtained its keys, secrets or certificates.
 type Inventory struct {
 	Versions    []versionLines  `json:"versions"`
@@ -88,11 +104,16 @@ func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, erro
 	if err != nil {
 		return nil, err
 	}
+	events, err := govern.Trace(p)
+	if err != nil {
+		return nil, err
+	}
+	names := buildmatch.History{Policy: p, Events: events}
 	all := &Inventory{MoreHolders: u.MoreHolders, Uses: append([]api.PolicyUse{}, u.Uses...)}
 	for _, v := range VersionsOf(p, nil, u.Usage) {
 		lines := versionLines{Counter: v.Counter, State: v.State, Holders: []string{}}
 		for i := range v.Holders {
-			lines.Holders = append(lines.Holders, HolderText(&v.Holders[i]))
+			lines.Holders = append(lines.Holders, WithBuildName(HolderText(&v.Holders[i]), v.Holders[i].Build, names))
 		}
 		all.Versions = append(all.Versions, lines)
 	}

@@ -194,6 +194,7 @@ func (f *operatorsFlags) describeChange(c api.Cluster, current api.Operators, ch
 		}
 	}
 
+	says = append(says, nodesetup.NoSpareKeyWarning(next.Threshold, len(next.Keys))...)
 	says = append(says, nodesetup.ClassicalSharesWarning(change.Recipients, next.Threshold)...)
 	if f.oldShares {
 		says = append(says, "THE OLD SHARES STAY VALID: the previous threshold of them can still recover the root secrets")

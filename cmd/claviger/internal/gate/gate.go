@@ -210,6 +210,7 @@ func (g *Gate) Check(r Request) *Verdict {
 	c := g.newCheck(r)
 	c.warnOfMissingRecords()
 	c.checkNames()
+	c.warnOfNoSpareKey()
 	if c.History == nil {
 		c.checkCreation()
 		c.checkEntries()

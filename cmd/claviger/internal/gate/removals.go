@@ -178,3 +178,16 @@ func Returns(p *api.Policy, st *govern.Statement) (Warnings, error) {
 	c.checkReturns()
 	return c.Warnings, nil
 }
+
+// warnOfNoSpareKey warns when a policy begins to need each of several approvers.
+func (c *check) warnOfNoSpareKey() {
+	if c.Statement == nil || c.Statement.Document == nil || c.Source == FromJournal {
+		return
+	}
+	needsAll := func(a govern.Approvers) bool { return a.Threshold > 1 && a.Threshold == uint64(len(a.Keys)) }
+	approvers := c.Statement.Document.Approvers
+	if needsAll(approvers) && (c.History == nil || !needsAll(c.History.State().Document.Approvers)) {
+		c.Warnings.Addf(WarnNoSpareKey, "all %d approvers must sign, so after the loss of one key nobody can revoke a build. "+
+			"List more approvers than the threshold", approvers.Threshold)
+	}
+}

@@ -24,6 +24,7 @@ const (
 	WarnHistoryIncomplete = "history_incomplete"
 	WarnLosesIncomplete   = "loses_incomplete"
 	WarnFirmwareMissing   = "firmware_missing"
+	WarnNoSpareKey        = "no_spare_key"
 	WarnNotIncluded       = "not_included"
 	WarnRepairUnfinished  = "repair_unfinished"
 	WarnKeysChange        = "keys_change"
