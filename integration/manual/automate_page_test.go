@@ -1,7 +1,6 @@
 package manual
 
 import (
-	"regexp"
 	"strings"
 	"testing"
 
@@ -22,10 +21,10 @@ func readerWithDev(t *testing.T) *pageReader {
 func TestAutomatePage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	shelltest.NeedPrograms(t, "ssh-keygen", "curl", "jq", "python3", "git")
+	shelltest.NeedPrograms(t, "ssh-keygen", "curl", "jq", "python3")
 	r := readerWithDev(t)
 	const page = "docs/how-to/automate.md"
-	for _, name := range []string{"revoke.py", "ci-job.sh", "workflow.yml"} {
+	for _, name := range []string{"revoke.py", "workflow.yml"} {
 		code := repo.ReadFile(t, "examples/automate/"+name)
 		if !strings.Contains(repo.ReadFile(t, page), "](../../examples/automate/"+name+")") {
 			t.Errorf("the page does not link to %s", name)
@@ -33,20 +32,27 @@ func TestAutomatePage(t *testing.T) {
 		r.writeFile(name, []byte(code))
 	}
 	r.followPage(page)
-	checkJobKeepsItsJournalAndOrder(r)
+	checkJobDeploysOnlyWhatIsInForce(r)
 	checkPythonRevokesOnlyUnusedBuilds(r)
-	checkCIKeyCanOnlyPropose(t, r)
-	r.runCommand("! sh ci-job.sh", "1 failed") // its file would restore the CI key
 }
 
-func checkJobKeepsItsJournalAndOrder(r *pageReader) {
-	r.runCommand("git -C origin.git show ci-journal:ci.journal", "acme/orders")
-	r.runCommand(`test "$(git -C origin.git ls-tree --name-only ci-journal)" = ci.journal`) // and not the key
-	r.runCommand("git commit -q --allow-empty -m later && git push -q origin main && git checkout -q HEAD~")
-	r.runCommand("! sh ci-job.sh", "^Skipped")
-	r.runCommand("git checkout -q main && git -C origin.git branch -m ci-journal lost")
-	r.runCommand("! sh ci-job.sh", "ci-journal")
-	r.runCommand("git -C origin.git branch -m lost ci-journal")
+// checkJobDeploysOnlyWhatIsInForce runs the workflow's last step, which has no key.
+func checkJobDeploysOnlyWhatIsInForce(r *pageReader) {
+	steps := strings.Split(string(r.readFile("workflow.yml")), "run: |\n")
+	r.writeFile("job.sh", []byte(steps[len(steps)-1]))
+	const job = "bash -e job.sh"
+	r.runCommand(job, "^Deploying")
+	r.runCommand(`claviger key derive --machine laptop --image orders --name db --purpose aes-256 --policy "$(claviger policy show acme/orders --constraint)"`, "^key ")
+
+	r.runCommand("echo '  - {name: v1.5.0, sgx: {enclave: " + strings.Repeat("e", 64) + "}}' >>policies/orders.yaml")
+	r.runCommand(job, "^Not deploying")
+	r.runCommand("! claviger policy apply policies --key alice", "1 waiting")
+	r.runCommand(job, "^Not deploying")
+	r.runCommand("claviger policy apply policies --key carol", "1 applied")
+	r.runCommand(job, "^Deploying")
+
+	r.runCommand("claviger policy revoke acme/orders v1.5.0 --key alice --key bob")
+	r.runCommand("! "+job, "1 failed") // the file would restore the build
 }
 
 // TestRemovePersonPage follows docs/how-to/remove-person.md, and then tries what the removed key could do before.
@@ -70,47 +76,4 @@ func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
 	r.runCommand("python3 revoke.py bob.sock acme/shop "+unused, "^applied$")
 	r.runCommand("claviger policy allow acme/shop --key alice --key bob $BUILD")
 	r.runCommand("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
-}
-
-// checkCIKeyCanOnlyPropose checks that a stolen CI key can neither change the policy or its secrets, nor prevent its own removal.
-func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
-	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --policy "$(claviger policy show acme/orders --constraint)" --image `
-	r.runCommand(derive+"orders", "^key ")
-	const show = "claviger policy show acme/orders --document 2>/dev/null"
-	document := r.runCommand(show)
-
-	// Signing twice does not count twice.
-	ownBuild := "C:" + strings.Repeat("e", 64)
-	first := r.openProposal("claviger policy allow acme/orders " + ownBuild + " --key ci")
-	r.runCommand("claviger policy approve acme/orders --proposal " + first + " --key ci || true")
-	r.runCommand("claviger policy approve acme/orders --proposal "+first+" --key alice", "Approvals still needed: 1")
-
-	// The current threshold decides about a document that would put CI in charge. That proposal replaces the first.
-	r.runCommand("claviger policy new acme/orders --approver ci.pub --threshold 1 >takeover.yaml")
-	takeover := r.openProposal("claviger policy propose takeover.yaml --key ci")
-	r.runCommand("! claviger policy approve acme/orders --proposal " + first + " --key bob")
-	r.runCommand("! claviger secret put acme/orders/db --file takeover.yaml --key ci", "approv")
-	if now := r.runCommand(show); now != document {
-		t.Fatalf("the CI key has changed the policy:\n%s", now)
-	}
-
-	// The other approvers can remove the CI key, even if it rejects their proposal.
-	r.runCommand("claviger policy new acme/orders --threshold 3 --approver alice.pub --approver bob.pub --approver carol.pub --approver dave.pub >people.yaml")
-	removal := r.openProposal("claviger policy propose people.yaml --key alice")
-	r.runCommand("claviger policy reject acme/orders --proposal " + removal + " --key ci")
-	r.runCommand("claviger policy approve acme/orders --proposal "+removal+" --key bob", "Approvals still needed: 1")
-	r.runCommand("claviger policy approve acme/orders --proposal "+removal+" --key carol", "The change has been applied")
-	r.runCommand("! claviger policy approve acme/orders --proposal " + takeover + " --key dave")
-	r.runCommand("! claviger policy allow acme/orders " + ownBuild + " --key ci")
-}
-
-// openProposal runs a command that opens a proposal with one of three signatures, and returns the proposal's hash.
-func (r *pageReader) openProposal(command string) string {
-	r.t.Helper()
-	out := r.runCommand(command)
-	found := regexp.MustCompile(`Approvals still needed: 2\. .* --proposal ([0-9a-f]{64})`).FindStringSubmatch(out)
-	if found == nil {
-		r.t.Fatalf("%s has opened no proposal that needs two more approvals:\n%s", command, out)
-	}
-	return found[1]
 }
