@@ -1,5 +1,6 @@
 """Sends requests to the agent. Unlike urllib, http.client uses no proxy and follows no redirect."""
 
+import atexit
 import http.client
 import json
 import os
@@ -37,6 +38,14 @@ class Connection(http.client.HTTPConnection):
 
 # The key has the process id, because a forked worker that used its parent's connection could read another process's response.
 idle_connections: dict[tuple[int, str, float], list[Connection]] = {}
+
+
+@atexit.register
+def close_idle_connections() -> None:
+    """Avoids a ResourceWarning."""
+    for idle in list(idle_connections.values()):
+        while idle:
+            idle.pop().close()
 
 
 def post(address: str, timeout: float, path: str, body: bytes, headers: dict[str, str]) -> bytes:
