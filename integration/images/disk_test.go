@@ -112,7 +112,7 @@ func (d *diskSite) describeDatabase() {
 // useEarlierRelease fills a database on a disk of 0.14.0, where the host can change a row.
 func (d *diskSite) useEarlierRelease() {
 	m := d.bootDatabase("earlier-release", cachedRelease(d.t, releaseWithoutIntegrity)+"/claviger guest up --disk-size 1"+oneProcessor)
-	m.expectInShell("claviger version | grep -cF 0.14.0", "1")
+	m.expectInShell("claviger version | grep -cF 'revision "+releaseWithoutIntegrity+"'", "1")
 	m.expectInShell("check fill_database", "")
 	mustFind(d.t, d.readWithFlippedBit(m), `(page verification failed.* wrong row)$`)
 	m.powerOff()
@@ -159,8 +159,9 @@ func (d *diskSite) prepareCopy() {
 // interruptFormat cuts the power when cryptsetup has written the superblock of the tags, which it does before the disk has its header.
 func (d *diskSite) interruptFormat() {
 	m := d.startGuest("cut-while-formatting", d.prelude+"exec "+d.upCommand())
+	booted := time.Now()
 	for string(readAt(d.t, filepath.Join(d.dir, dataDisk), luksHeaderSize, len(integrityMagic))) != integrityMagic {
-		if !m.Lives() || m.timeSinceBoot() > waitTimeout {
+		if !m.Lives() || time.Since(booted) > waitTimeout {
 			d.t.Fatalf("the guest formats no disk; the consoles are in %s", d.logFolder())
 		}
 		time.Sleep(20 * time.Millisecond)
