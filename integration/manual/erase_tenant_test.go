@@ -52,7 +52,8 @@ func TestEraseTenantGuide(t *testing.T) {
 	}
 	r.writeFile("cards.py", []byte(markdowntest.First(t, repo.ReadFile(t, guide), "python")+useCards))
 
-	r.runCommand("claviger sim init hardware && mkdir disk && ssh-keygen -q -t ed25519 -N '' -f bob")
+	r.runCommand("claviger sim init hardware")
+	r.runCommand("mkdir disk && ssh-keygen -q -t ed25519 -N '' -f bob")
 	r.variables += "export CLAVIGER_SIM=$PWD/hardware/world.json\n"
 	r.startServer(fmt.Sprint("env CLAVIGER_MACHINE=m1 clavigerd-sim --setup disk/node.yaml --door 127.0.0.1:", r.port+101), "management API")
 	r.runCommand("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 func TestApprovingAgainRotatesOnce(t *testing.T) {
@@ -96,6 +97,7 @@ func TestNewPolicyIsOpenAfterALoss(t *testing.T) {
 		planCreation := func(name string, request object) response {
 			d := documentAllowing("new")
 			d.Policy = name
+			d.Approvers.Keys = append(d.Approvers.Keys, governtest.New(9).Text()) // so that no warning is due
 			request["create"] = d
 			return s.alice.post("/v1/policies/"+name+"/plans", toJSON(request))
 		}
