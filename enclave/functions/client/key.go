@@ -6,13 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 )
 
 const (
-	keyMaxAge     = time.Minute     // how long a Client uses the runtime's key before it asks the cluster again
-	askKeyTimeout = 5 * time.Second // for Client.AskKey
+	keyMaxAge     = time.Minute      // how long a Client uses the runtime's key before it asks the cluster again
+	askKeyTimeout = 30 * time.Second // for Client.AskKey; it outlasts a leader election
 )
 
 // runtimeKey is one version of the public key that requests are encrypted to.
@@ -23,11 +22,11 @@ type runtimeKey struct {
 
 // cachedKey holds the last result of Client.AskKey.
 type cachedKey struct {
-	fetchMu   sync.Mutex  // allows one call of AskKey at a time, and guards the next three fields
-	fetchedAt time.Time   // when the last successful call began
-	failedAt  time.Time   // when the last failed call ended
-	failure   error       // of that call
-	key       *runtimeKey // guarded by clientState.mu; nil means the key of the Target
+	fetchLock chan struct{} // allows one call of AskKey at a time, and guards the next three fields
+	fetchedAt time.Time     // when the last successful call began
+	failedAt  time.Time     // when the last failed call ended
+	failure   error         // of that call
+	key       *runtimeKey   // guarded by clientState.mu; nil means the key of the Target
 }
 
 // supportsRotation reports whether the keys of a runtime can be rotated, which only a policy allows.
@@ -61,8 +60,12 @@ func (c *Client) refreshKey(ctx context.Context, cutoff time.Time) error {
 	state := c.sharedState()
 	cache := &state.keyCache
 	waitingSince := time.Now()
-	cache.fetchMu.Lock()
-	defer cache.fetchMu.Unlock()
+	select {
+	case cache.fetchLock <- struct{}{}:
+		defer func() { <-cache.fetchLock }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	// The monotonic clock stops while the machine is suspended, so the wall clock counts too.
 	age := max(time.Since(cache.fetchedAt), time.Since(cache.fetchedAt.Round(0)))
 	if age < keyMaxAge && cache.fetchedAt.After(cutoff) {

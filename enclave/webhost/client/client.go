@@ -54,8 +54,8 @@ type Config struct {
 const evidenceMaxAge = time.Hour
 
 const (
-	keyMaxAge     = time.Minute     // how long a client relies on a key that can be rotated
-	askKeyTimeout = 5 * time.Second // for one call of Config.AskKey
+	keyMaxAge     = time.Minute      // how long a client relies on a key that can be rotated
+	askKeyTimeout = 30 * time.Second // for one call of Config.AskKey; it outlasts a leader election
 )
 
 // Client connects one sender to an app. It is safe for concurrent use.
