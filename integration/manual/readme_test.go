@@ -3,6 +3,7 @@ package manual
 import (
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -115,13 +116,13 @@ func TestCommandsInProse(t *testing.T) {
 	}
 }
 
-// readmePythonProgram returns app.py: the tutorial's function agent, and the README's code that calls it. The program writes what
+// readmePythonProgram returns app.py: the README's code, with the package of the checkout. The program writes what
 // that code has unsealed to a file, which proves that a command has run it.
 func readmePythonProgram(t *testing.T, page string) []byte {
 	t.Helper()
-	definition, _, _ := strings.Cut(markdowntest.First(t, repo.ReadFile(t, languagesTutorial), "python"), "\nfile = ")
+	imports := "import pathlib, sys\nsys.dont_write_bytecode = True\nsys.path.insert(0, " + strconv.Quote(harness.Checkout("clients/python")) + ")\nimport claviger\n"
 	code := strings.Join(markdowntest.Code(page, "python"), "")
-	return []byte(definition + code + "pathlib.Path('unsealed').write_bytes(data)\n")
+	return []byte(imports + code + "pathlib.Path('unsealed').write_bytes(data)\n")
 }
 
 // runOnDevCluster runs a console block in the folder of 'claviger dev'.
