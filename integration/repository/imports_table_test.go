@@ -176,8 +176,12 @@ var importTable = map[string]rule{
 	}},
 
 	".": {may: []string{"enclave/seal", "internal/sealing", "internal/sealing/pinned"}},
+	"internal/keypair": {may: []string{
+		"enclave/seal", "enclave/secret", "internal/refusal", "internal/workload/holder", "internal/workload/workloadkeys",
+		"kds/api", "kds/client",
+	}},
 	"internal/sealing": {may: []string{
-		"attest/ratls", "enclave/seal", "enclave/secret",
+		"attest/ratls", "enclave/seal", "enclave/secret", "internal/keypair",
 		"internal/workload", "internal/workload/blobkey", "internal/workload/blobs", "internal/workload/holder",
 		"internal/workload/workloadkeys", "internal/platform", "internal/refusal", "kds/api", "kds/client", "kds/derive",
 	}},
@@ -230,7 +234,7 @@ var importTable = map[string]rule{
 	"kds": {may: []string{
 		"attest", "attest/ear", "internal/nodepolicy", "internal/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive",
 		"kds/evidence", "kds/govern", "kds/internal/authority", "kds/internal/rootsecrets", "kds/state",
-		"policy",
+		"internal/verdict", "policy",
 	}},
 	"kds/api":     {pure: true},
 	"kds/derive":  {may: []string{"enclave/secret"}, pure: true},
@@ -239,7 +243,7 @@ var importTable = map[string]rule{
 	"kds/httpapi": {may: []string{"kds/api", "internal/readiness", "attest/ratls"}},
 	"kds/client": {may: []string{
 		"attest", "attest/ear", "attest/ratls", "enclave/secret", "internal/platform/addressbook",
-		"internal/platform/clusterfile", "internal/refusal", "kds/api", "kds/derive", "kds/govern", "policy",
+		"internal/platform/clusterfile", "internal/refusal", "internal/verdict", "kds/api", "kds/derive", "kds/govern", "policy",
 	}},
 	"kds/tiles": {may: []string{"kds/api"}},
 	"kds/node":  {may: []string{"*"}},
@@ -259,6 +263,7 @@ var importTable = map[string]rule{
 	}},
 	"internal/prune":      {may: []string{"kds/api", "raftstore/archive/remote"}},
 	"internal/nodepolicy": {may: []string{"attest", "attest/snp", "kds/api", "policy"}, pure: true},
+	"internal/verdict":    {may: []string{"attest", "internal/nodepolicy", "kds/api", "policy"}, pure: true},
 	"kds/node/internal/recovery": {may: []string{
 		"attest", "attest/ratls", "enclave/secret", "internal/ceremony", "internal/nodepolicy", "kds", "kds/api",
 		"kds/node/internal/frame", "kds/node/internal/replay", "kds/node/internal/survivor",
@@ -303,7 +308,7 @@ var importTable = map[string]rule{
 		"attest", "internal/azure", "attest/nitro", "attest/sgx", "attest/snp", "attest/tdx", "enclave",
 		"enclave/internal/queue", "enclave/secret", "internal/strictjson",
 	}, sim: true},
-	"enclave/attested":     {may: []string{"attest", "attest/nitro", "internal/strictjson", "policy"}},
+	"enclave/attested":     {may: []string{"attest", "attest/nitro", "internal/strictjson", "internal/verdict", "policy"}},
 	"enclave/mailbox":      {may: []string{"enclave/mail", "enclave/mailbox/wire", "enclave/persist"}},
 	"enclave/mailbox/wire": {pure: true},
 	"enclave/webhost":      {may: []string{"enclave/attested", "enclave/mail", "enclave/mailbox"}},
@@ -373,7 +378,7 @@ var importTable = map[string]rule{
 		"enclave/functions/internal/keyring", "enclave/functions/internal/wire", "enclave/persist",
 	}},
 	"enclave/functions/internal/keyring": {may: []string{
-		"enclave/functions/internal/wire", "enclave/mail", "enclave/secret", "internal/workload/workloadkeys",
+		"enclave/functions/internal/wire", "enclave/mail", "enclave/secret", "internal/workload/workloadkeys", "kds/api",
 	}},
 	"enclave/functions/internal/lastdeploy": {may: []string{
 		"enclave/functions/internal/wire", "enclave/persist", "internal/workload/stores",
@@ -538,7 +543,7 @@ var importTable = map[string]rule{
 	),
 
 	"cmd/claviger/internal/approval":     groupRule(),
-	"cmd/claviger/internal/audittrail":   groupRule(),
+	"cmd/claviger/internal/audittrail":   groupRule("cmd/claviger/internal/history"),
 	"cmd/claviger/internal/devpolicy":    groupRule(),
 	"cmd/claviger/internal/endorsement":  groupRule("cmd/claviger/internal/gcefirmware"),
 	"cmd/claviger/internal/prediction":   groupRule(),
@@ -560,8 +565,8 @@ var importTable = map[string]rule{
 	),
 	"cmd/claviger/internal/secret":   groupRule("cmd/claviger/internal/secretadmin"),
 	"cmd/claviger/internal/store":    groupRule(),
-	"cmd/claviger/internal/attest":   groupRule(),
-	"cmd/claviger/internal/evidence": groupRule(),
+	"cmd/claviger/internal/attest":   groupRule("cmd/claviger/internal/verification"),
+	"cmd/claviger/internal/evidence": groupRule("cmd/claviger/internal/verification"),
 	"cmd/claviger/internal/here":     groupRule(),
 	"cmd/claviger/internal/log":      groupRule("cmd/claviger/internal/clusterstatus"),
 	"cmd/claviger/internal/audit":    groupRule("cmd/claviger/internal/audittrail"),
@@ -619,6 +624,7 @@ var importTable = map[string]rule{
 	"examples/age/function":       {may: []string{"examples/age/internal/proof"}},
 	"examples/age/internal/proof": {},
 	"examples/conclavepass":       {may: []string{"*"}, sim: true},
+	"cmd/internal/inputstest":     {},
 	"cmd/internal/starttest":      {},
 	"integration":                 {},
 	"integration/benchmarks":      {},
@@ -629,6 +635,7 @@ var importTable = map[string]rule{
 	"integration/lifecycle":       {},
 	"integration/manual":          {},
 	"integration/repository":      {},
+	"integration/packages":        {},
 	"integration/typescript":      {},
 	"integration/aws":             {},
 	"integration/docker":          {},

@@ -24,7 +24,7 @@ var (
 		"enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest", "kds/api",
 		"kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon",
 		"internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform",
-		"internal/refusal",
+		"internal/refusal", "internal/nodepolicy", "internal/verdict",
 	}
 	trustedByHolders = []string{
 		"enclave/internal/stream", "enclave/seal", "internal/workload/blobkey", "internal/workload/holder",
@@ -34,7 +34,7 @@ var (
 	trustedBy = map[string][]string{
 		"cmd/clavigerd": {
 			"cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/manageapi", "cmd/internal/timeservers",
-			"internal/ceremony", "internal/nodepolicy", "internal/prune", "internal/readiness",
+			"internal/ceremony", "internal/prune", "internal/readiness",
 			"kds", "kds/evidence", "kds/httpapi", "kds/internal/authority",
 			"kds/internal/rootsecrets", "kds/node", "kds/node/internal/", "kds/state",
 			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history",
@@ -51,7 +51,7 @@ var (
 			"cmd/internal/userinput", "cmd/internal/guest/gramine", "internal/vsock",
 			"cmd/internal/container", "cmd/internal/container/launcher",
 			"cmd/internal/container/logapi", "cmd/internal/container/logserver", "cmd/internal/manageapi",
-			"internal/workload/blobs", "internal/sealing",
+			"internal/workload/blobs", "internal/sealing", "internal/keypair",
 		}, trustedByHolders...),
 	}
 )

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -32,7 +32,7 @@ func keyVersionsCommand(s *cli.Streams) *cobra.Command {
 				if err != nil {
 					return connect.Unreached(err)
 				}
-				return printVersions(s, admin.VersionsOf(&p, events, &api.Usage{}), &api.Usage{})
+				return printVersions(s, buildmatch.History{Policy: &p, Events: events}, &api.Usage{})
 			})
 		},
 	}
@@ -73,14 +73,15 @@ Each kind of holder gets to a new version in its own way:
 			if err != nil {
 				return err
 			}
-			return printVersions(s, admin.VersionsOf(p, events, u.Usage), u.Usage)
+			return printVersions(s, buildmatch.History{Policy: p, Events: events}, u.Usage)
 		},
 	}
 	admin.RegisterReader(&r, s, cmd)
 	return cmd
 }
 
-func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) error {
+func printVersions(s *cli.Streams, history buildmatch.History, usage *api.Usage) error {
+	list := admin.VersionsOf(history.Policy, history.Events, usage)
 	moreHolders := usage.MoreHolders
 	// A use without a counter is one of secrets or certificates.
 	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
@@ -92,6 +93,9 @@ func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) er
 	}{list, moreHolders, readers}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
+		addUse := func(u api.PolicyUse) {
+			table.Add("", "%s", admin.WithBuildName(clusterstatus.BuildText(u.Build)+", last on "+u.Day, &u.Build, history))
+		}
 		for _, v := range list {
 			details := ""
 			if v.Since != nil {
@@ -102,17 +106,17 @@ func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) er
 			}
 			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+details)
 			for i := range v.Holders {
-				table.Add("", "%s", admin.HolderText(&v.Holders[i]))
+				table.Add("", "%s", admin.WithBuildName(admin.HolderText(&v.Holders[i]), v.Holders[i].Build, history))
 			}
 			for _, u := range v.Used {
-				table.Add("", "%s", strings.Join([]string{clusterstatus.BuildText(u.Build), "last on " + u.Day}, ", "))
+				addUse(u)
 			}
 		}
 		if len(readers) > 0 {
 			table.Add("no version", "secrets or certificates")
 		}
 		for _, u := range readers {
-			table.Add("", "%s, last on %s", clusterstatus.BuildText(u.Build), u.Day)
+			addUse(u)
 		}
 		if moreHolders > 0 {
 			fmt.Fprintf(w, "\n%d more holders are not shown; those of the oldest versions come first.\n", moreHolders)
