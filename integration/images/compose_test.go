@@ -84,9 +84,10 @@ func (c *composeSite) runAsUser(command string) string {
 	return c.runAfter(c.prelude, command)
 }
 
-// runGuestUp runs 'claviger guest up', and waits for the web service.
+// runGuestUp runs 'claviger guest up', and waits for the disk, which may be formatted first, and for the web service.
 func (c *composeSite) runGuestUp(occasion, command string) *machine {
 	m := c.startGuest(occasion, c.prelude+"exec "+command)
+	m.waitFor(`Finished claviger-disk@data`)
 	m.waitFor(webIsReady)
 	c.addToTranscript("# %s: ready after %v, with the load averages %s", occasion, m.timeSinceBoot(), loadAverages(c.t))
 	return m

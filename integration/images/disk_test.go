@@ -82,17 +82,19 @@ func (d *diskSite) enterWorkFolder() {
 	d.startScript(onDev + "exec claviger dev").waitFor(`Interrupt to stop`)
 }
 
-// startUntil runs 'claviger guest up', and returns as soon as the console has a line.
-func (d *diskSite) startUntil(occasion, command, line string) *machine {
+// startUntil runs 'claviger guest up', and returns as soon as the console has all lines. Each has a time limit of its own.
+func (d *diskSite) startUntil(occasion, command string, lines ...string) *machine {
 	m := d.startGuest(occasion, d.prelude+"exec "+command)
-	found := m.waitFor(line)[0]
-	d.addToTranscript("# after %v: %s", m.timeSinceBoot(), found)
+	for _, line := range lines {
+		found := m.waitFor(line)[0]
+		d.addToTranscript("# after %v: %s", m.timeSinceBoot(), found)
+	}
 	return m
 }
 
-// bootDatabase waits for PostgreSQL, and installs testdata/disk/checks as the command check.
-func (d *diskSite) bootDatabase(occasion, command string) *machine {
-	m := d.startUntil(occasion, command, servicesAreUp)
+// bootDatabase waits for any earlier lines and for PostgreSQL, and installs testdata/disk/checks as the command check.
+func (d *diskSite) bootDatabase(occasion, command string, earlierLines ...string) *machine {
+	m := d.startUntil(occasion, command, append(earlierLines, servicesAreUp)...)
 	m.installScript("check", "testdata/disk/checks")
 	return m
 }
@@ -184,8 +186,7 @@ func (d *diskSite) cutPowerBefore(m *machine, line string) {
 
 // interruptLoad lets the copy finish, and cuts the power while the guest writes.
 func (d *diskSite) interruptLoad() {
-	m := d.bootDatabase("cut-under-load", d.upCommand())
-	mustFind(d.t, m.readConsole(), `(?s)(copying, 0% done.*`+diskIsCopied+`)`)
+	m := d.bootDatabase("cut-under-load", d.upCommand(), `copying, 0% done`, `copying, 5\d% done`, diskIsCopied)
 	m.expectInShell("check count_notes; df --output=size --block-size=100M /srv | tail -n 1", "20000 20")
 	m.typeIn("check write_forever &\n")
 	m.waitFor(`committed\[\d+\]: 300\s`)
