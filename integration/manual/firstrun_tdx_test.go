@@ -128,6 +128,10 @@ SERVER=server; echo rows >data.raw; touch previous.raw; set +e
 	move := markdowntest.First(t, section, "sh")
 	u := &userShell{t: t, dir: t.TempDir()}
 	u.runUncounted(standIns+move+"\n"+move+"\nhead -c 5 previous.raw; stat -c %s data.raw", `\Arows\n21474836480$`)
+
+	// The unit of 0.14.0 does not attach previous.raw, so its guest would start on an empty disk.
+	u = &userShell{t: t, dir: t.TempDir()}
+	u.runUncounted(standIns+"rm previous.raw\n"+move+"\nhead -c 5 data.raw", `\Arows$`)
 }
 
 // After a restore, the old disk still exists. An update that attached it would silently undo the restore, and a backup would copy old data.
