@@ -29,7 +29,8 @@ func TestPolicyOfEarlierReleaseIsKept(t *testing.T) {
 	must(t, err)
 	approver, err := devpolicy.LoadOrCreateApprover(u.s, approverFile)
 	must(t, err)
-	constraint, err := policy.ReadConstraint(strings.TrimSuffix(sim.Image{Kind: enclave.TDX, Name: "notes", Version: "1"}.Constraint(), " SEC:STALE"))
+	first := strings.TrimSuffix(sim.Image{Kind: enclave.TDX, Name: "notes", Version: "1"}.Constraint(), " SEC:STALE")
+	constraint, err := policy.ReadConstraint(first)
 	must(t, err)
 	build, err := govern.AlternativeOf(constraint)
 	must(t, err)
@@ -49,7 +50,7 @@ func TestPolicyOfEarlierReleaseIsKept(t *testing.T) {
 		return err
 	}))
 
-	first := prepareGuest(t, "1", `the simulated build (TD:[\w: ]+)\n`)
+	prepareGuest(t, "1", `the simulated build TD:`)
 	runAsApprover(t, "policy revoke dev/notes "+first+devApprover)
 	runAsApprover(t, prepareGuest(t, "2", `(?s)error: .* claviger (policy allow .*)`))
 	prepareGuest(t, "2", `the simulated build TD:`)
