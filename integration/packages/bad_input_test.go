@@ -42,6 +42,19 @@ func TestBadArguments(t *testing.T) {
 	})
 }
 
+// Neither language checks the type of a Store's result. The first store has stored its blob, and the second has not.
+func TestStoreMustReturnABoolean(t *testing.T) {
+	testtier.Long(t)
+	inEachPackage(t, func(t *testing.T, s *site, language string) {
+		d := s.startDriver(t, language)
+		path := filepath.Join(t.TempDir(), "state")
+		for _, call := range []string{"append-forgetting-return", "append-returning-object"} {
+			d.wantCode("TypeError", call, language, path)
+			d.want("a", "read", language, path)
+		}
+	})
+}
+
 func TestMissingAgent(t *testing.T) {
 	testtier.Long(t)
 	inEachPackage(t, func(t *testing.T, s *site, language string) {

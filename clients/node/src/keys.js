@@ -151,7 +151,10 @@ export class Keys {
 				conflict = { tried: old, error: /** @type {Error} */ (error) };
 				continue;
 			}
-			if (await store.replace(old, next)) {
+			const replaced = /** @type {unknown} */ (await store.replace(old, next));
+			// undefined would repeat a stored update, and a query's result would commit a blob that is not stored.
+			if (typeof replaced !== 'boolean') throw new TypeError(`the Store's replace must return true or false, and has returned ${typeof replaced}`);
+			if (replaced) {
 				await this.#commitState(name, store, next);
 				return data;
 			}

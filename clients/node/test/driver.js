@@ -71,6 +71,11 @@ const calls = {
 	append: (name, path, text) => append(`${name}`, steppingFile(`${path}`), `${text}`),
 	'append-at-once': (name, path, words) => Promise.all(`${words}`.split(' ').map((word) =>
 		append(`${name}`, file(`${path}`), `${word} `).catch((error) => assert.equal(error.code, 'overtaken')))).then(() => ''),
+	'append-forgetting-return': (name, path) => append(`${name}`, { ...file(`${path}`), replace: async (old, next) => {
+		assert.equal(old.length, 0, 'the update is repeated');
+		await file(`${path}`).replace(old, next);
+	} }, 'a'),
+	'append-returning-object': (name, path) => append(`${name}`, { ...file(`${path}`), replace: () => ({ changes: 0 }) }, 'b'),
 	open: (name) => new Keys(`${name}`).name,
 	'seal-number': () => keys.seal(7, ''),
 	'abandon-streams': (count) => abandonStreams(Number(count)),

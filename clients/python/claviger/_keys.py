@@ -122,7 +122,10 @@ class Keys:
                         raise
                     conflict = error
                     continue
-                if store.replace(old, new):
+                replaced = store.replace(old, new)
+                if replaced not in (True, False):  # None would repeat a stored update, and a cursor would commit a blob that is not stored
+                    raise TypeError(f"the Store's replace must return True or False, and has returned {type(replaced).__name__}")
+                if replaced:
                     self._commit_state(name, store, new)
                     return data
                 conflict = Error("bad_request", f"the Store of {name} has not replaced its blob, although that is unchanged; it must insert the first one")

@@ -36,6 +36,17 @@ class SteppingFile(claviger.File):
         return passes("replacing") and super().replace(old, new) and passes("replaced")
 
 
+class ForgetfulFile(claviger.File):
+    def replace(self, old: bytes, new: bytes, /) -> Any:
+        assert not old, "the update is repeated"
+        super().replace(old, new)
+
+
+class CursorFile(claviger.File):
+    def replace(self, old: bytes, new: bytes, /) -> Any:
+        return object()
+
+
 class ShortReads(io.BytesIO):
     def read(self, size: int | None = -1, /) -> bytes:
         return super().read(7 if self.tell() < 100 else size)
@@ -117,6 +128,8 @@ CALLS: dict[str, Any] = {
     "read": lambda name, path: keys.read_state(name.decode(), claviger.File(path.decode())),
     "append": lambda name, path, text: append(name.decode(), SteppingFile(path.decode()), text),
     "append-at-once": lambda name, path, words: append_in_workers(name.decode(), path.decode(), words.split()),
+    "append-forgetting-return": lambda name, path: append(name.decode(), ForgetfulFile(path.decode()), b"a"),
+    "append-returning-object": lambda name, path: append(name.decode(), CursorFile(path.decode()), b"b"),
     "open": lambda name: claviger.Keys(name.decode()).name,
     "seal-number": lambda: keys.seal(7, b""),  # type: ignore[arg-type]
     "abandon-streams": lambda count: abandon_streams(int(count)),
