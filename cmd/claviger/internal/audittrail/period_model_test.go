@@ -404,8 +404,10 @@ func TestReportAgreesWithAYear(t *testing.T) {
 			t.Fatalf("%v: gaps = %v, want only the loss", period, r.Gaps)
 		}
 		g := r.Gaps[0]
-		if g.From.After(loss.From) || g.Until.Before(loss.Until) || g.Until.Sub(g.From) > loss.Until.Sub(loss.From)+time.Hour {
-			t.Errorf("the gap is %v, want a little more than %v", g.span, loss)
+		resumed, err := api.ParseRecord(m.lines[m.resumedAt].Record)
+		m.check(err)
+		if want := time.Unix(resumed.Time, 0); !g.From.Equal(loss.From) || !g.Until.Equal(want) {
+			t.Errorf("the gap is %v, want one from %v to the next key release, at %v", g.span, loss.From, want)
 		}
 	}
 }

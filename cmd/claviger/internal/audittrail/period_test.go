@@ -199,6 +199,21 @@ func TestLossCoversLinesThatNobodyCollected(t *testing.T) {
 	}
 }
 
+// The file has no sign of the missing lines, as when one of a collector's files is left out.
+func TestLossCoversLinesThatAreMissingAfterTheRecovery(t *testing.T) {
+	m := smallTeam(t, 1)
+	loss := m.loseAndRepair(func() { m.ship(7, 9) })
+	collected := m.collected.Len()
+	m.ship(8, 3)
+	missedUntil := m.now
+	m.collected.Truncate(collected)
+	m.ship(9, 6)
+	r, _ := m.report(m.allInputs(), span{})
+	if len(r.Gaps) != 1 || r.Gaps[0].From.After(loss.From) || r.Gaps[0].Until.Before(missedUntil) {
+		t.Errorf("gaps = %v, want one that covers %v to %v", r.Gaps, loss.From, missedUntil)
+	}
+}
+
 func TestReleaseToARevokedBuildIsUnexplained(t *testing.T) {
 	m := smallTeam(t, 1)
 	m.obtain("shop-5")

@@ -40,11 +40,9 @@ type joinedTrail struct {
 	builds     map[string][]*seenBuild // by id, which two builds can share
 
 	recoveries  []uint64          // the epochs that they began
-	firstNumber map[uint64]uint64 // of an epoch, if a source shows it directly after the recovery
+	firstNumber map[uint64]uint64 // of an epoch, if the cluster shows it directly after the recovery
 	lastEvicted uint64
 	startedLate bool
-
-	recovered uint64 // the epoch of a recovery, until the next release or eviction of the source that is being read
 }
 
 func (f *PeriodFlags) readTrail(ctx context.Context, s *cli.Streams, session *session, r *periodReport) (*joinedTrail, error) {
@@ -65,6 +63,7 @@ func (f *PeriodFlags) readTrail(ctx context.Context, s *cli.Streams, session *se
 
 func (t *joinedTrail) addFromCluster(ctx context.Context, session *session) error {
 	const fromStart, inCluster = 0, true
+	var previous line
 	for page := (api.AuditPage{More: true}); page.More; {
 		var err error
 		page, err = session.nextPage(ctx, page.Next, fromStart)
@@ -84,6 +83,11 @@ func (t *joinedTrail) addFromCluster(ctx context.Context, session *session) erro
 			case api.GapBeforeTrail:
 				t.startedLate = true
 			}
+			// A file does not prove this, because lines may be missing after its recovery, and lost lines have the same numbers.
+			if previous.Reason == api.GapRecovery && l.Outcome == released && l.Epoch == previous.Epoch {
+				t.firstNumber[l.Epoch] = l.Number
+			}
+			previous = l
 			if err := t.add(l, inCluster); err != nil {
 				return err
 			}
@@ -98,7 +102,6 @@ func (t *joinedTrail) addFromFile(ctx context.Context, s *cli.Streams, name stri
 		return err
 	}
 	defer in.Close()
-	t.recovered = 0
 	const inCluster = false
 	var own, foreign, wrong int
 	err = scanLines(ctx, in, func(n int, raw []byte) error {
@@ -112,7 +115,6 @@ func (t *joinedTrail) addFromFile(ctx context.Context, s *cli.Streams, name stri
 			err = t.add(l, inCluster)
 		}
 		if err != nil {
-			t.recovered = 0
 			wrong++
 		}
 		if err != nil && wrong <= maxFindings {
@@ -131,12 +133,6 @@ func (t *joinedTrail) addFromFile(ctx context.Context, s *cli.Streams, name stri
 
 // add takes the next line of a source. It ignores a release that it has already.
 func (t *joinedTrail) add(l line, inCluster bool) error {
-	if l.Reason == api.GapRecovery {
-		t.recovered = l.Epoch
-	}
-	if l.Reason == api.GapEvicted {
-		t.recovered = 0
-	}
 	if l.Outcome != released {
 		return nil
 	}
@@ -146,10 +142,6 @@ func (t *joinedTrail) add(l line, inCluster bool) error {
 	if known != nil && known.commitment != r.commitment {
 		return errors.New("the cluster or an earlier line has another key release under its number")
 	}
-	if t.recovered == l.Epoch && t.firstNumber[l.Epoch] == 0 {
-		t.firstNumber[l.Epoch] = l.Number
-	}
-	t.recovered = 0
 	if known != nil {
 		return nil
 	}
