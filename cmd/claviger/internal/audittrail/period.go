@@ -164,6 +164,9 @@ func (f *PeriodFlags) readJournals(s *cli.Streams, p *api.Policy, r *periodRepor
 			all = append(all, ofCluster...)
 		}
 	}
+	if err := history.CompareTimes(p, all); err != nil {
+		r.addUnused("a time, because %v", err)
+	}
 	return all, nil
 }
 

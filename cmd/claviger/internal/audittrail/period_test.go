@@ -108,6 +108,13 @@ func TestReportRefusesWrongJournals(t *testing.T) {
 	}
 }
 
+func TestReportComparesTheTimesOfJournals(t *testing.T) {
+	m := smallTeam(t, 1)
+	revocation := &m.journals[0][3] // the cluster has dropped it
+	revocation.Time = revocation.Time.Add(-time.Minute)
+	m.wantText(m.allInputs(), "NOT USED", "0.journal", "1.journal", "one of them was edited")
+}
+
 func TestReportCountsOnlyApprovers(t *testing.T) {
 	m := smallTeam(t, 1)
 	stranger := governtest.New(9)

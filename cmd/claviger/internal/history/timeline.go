@@ -57,6 +57,25 @@ func CheckJournal(p *api.Policy, entries []journal.Entry) error {
 	return nil
 }
 
+// CompareTimes returns an error for the first statement of p to which two entries give different times. Commands record the
+// cluster's time, so one of the two was edited.
+func CompareTimes(p *api.Policy, entries []journal.Entry) error {
+	first := map[string]journal.Entry{}
+	for _, e := range entries {
+		mayBeRepeated := govern.Hash([]byte(e.Statement)) == p.ID // the creation
+		if e.Policy != p.ID || e.Statement == "" || !e.Done || e.Copied || e.Time.IsZero() || mayBeRepeated {
+			continue
+		}
+		other, found := first[e.Statement]
+		if !found {
+			first[e.Statement] = e
+		} else if !other.Time.Equal(e.Time) {
+			return fmt.Errorf("%s has another time for its statement than %s, so one of them was edited", e.Origin, other.Origin)
+		}
+	}
+	return nil
+}
+
 // Timeline returns the statements that were applied, in the order of their epochs and positions. After a loss they form a tree.
 // Proposals, and statements that may or may not have reached their threshold, are left out.
 func (h *History) Timeline() (timeline []*Applied) {
