@@ -45,9 +45,20 @@ type buildRow struct {
 	machines   map[api.ID]bool
 }
 
-// measurementsKey tells entries apart by all their measurements, because two builds can share an id.
+// measurementsKey tells entries apart by all their measurements, because two builds can share an id, and by the numbers that
+// select among a signer's builds.
 func measurementsKey(entry govern.Alternative) string {
-	return fmt.Sprintf("%#v", buildmatch.OfEntry(entry))
+	key := fmt.Sprintf("%#v", buildmatch.OfEntry(entry))
+	if sgx := entry.SGX; sgx != nil && sgx.Enclave == "" {
+		key += fmt.Sprint(" svn ", sgx.MinSVN)
+		if sgx.Product != nil {
+			key += fmt.Sprint(" product ", *sgx.Product)
+		}
+	}
+	if snp := entry.SNP; snp != nil && snp.IDKey != "" {
+		key += fmt.Sprint(" svn ", snp.MinGuestSVN)
+	}
+	return key
 }
 
 // foldIntervals returns a row for each time that a build was allowed, oldest first.

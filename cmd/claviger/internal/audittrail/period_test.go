@@ -242,6 +242,23 @@ func TestReportOfAFirmwareEntryAndARotation(t *testing.T) {
 	}
 }
 
+// Another product allows other builds, and a higher security version revokes some.
+func TestReportTellsASignersEntriesApart(t *testing.T) {
+	m := newTeam(t, 1)
+	sgx := func(product, minSVN uint16) govern.Alternative {
+		return govern.Alternative{SGX: &govern.SGX{Signer: strings.Repeat("ab", 32), Product: &product, MinSVN: minSVN}}
+	}
+	for _, allow := range [][]govern.Alternative{{sgx(1, 1)}, {sgx(1, 1), sgx(2, 1)}, {sgx(1, 2), sgx(2, 1)}} {
+		d := m.document()
+		d.Allow = allow
+		m.sign(&govern.Statement{Kind: govern.Change, Document: d})
+	}
+	r, _ := m.report(m.allInputs(), span{})
+	if len(r.Builds) != 3 || r.Builds[0].Revoked == nil || !r.Builds[1].InForce || !r.Builds[2].InForce {
+		t.Errorf("got %q, want a revoked entry and two in force", reportedRows(r))
+	}
+}
+
 func TestGapOfAHandoverNeverEnds(t *testing.T) {
 	at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	handover := &history.Applied{Time: at, NotBefore: at, NotAfter: at, Parent: &history.Applied{}}
