@@ -303,12 +303,13 @@ a disk image file. The cluster records which key version this copy of the disk n
 
 // diskRekeyCommand tells the units and scripts of earlier releases what has replaced their command.
 func diskRekeyCommand() *cobra.Command {
+	refuse := func(*cobra.Command, []string) error {
+		return cli.Usagef("a disk changes its key only by a copy, which --previous makes: %s", copyAdvice)
+	}
 	return &cobra.Command{
 		Use: "rekey", Short: "Replaced by 'claviger disk format --previous'", Hidden: true,
 		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
-		RunE: func(*cobra.Command, []string) error {
-			return cli.Usagef("a disk changes its key only by a copy, which --previous makes: %s", copyAdvice)
-		},
+		Args:               refuse, RunE: refuse,
 	}
 }
 
