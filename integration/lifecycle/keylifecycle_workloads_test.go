@@ -70,6 +70,7 @@ var withoutColumn = map[string]string{
 	"cmd/internal/guest.AgentCommand":                 "it starts cmd/internal/agent",
 	"cmd/internal/guest.ContainerCommand":             "it gets its secrets from the credentials service, and keeps volumes on the disk",
 	"cmd/internal/guest.ContainerLogsCommand":         "it keeps no data, and gets its certificate from the agent",
+	"internal/keypair":                                "it keeps no data; apptest.TestRingKeepsItsPromises has its rotations and restores",
 	"cmd/internal/simsite":                            "the demo keeps no data",
 	"cmd/internal/luks":                               "it is the header of a disk",
 	"kds":                                             "it is the cluster",

@@ -17,7 +17,7 @@
 //     errors and 'claviger repair' suggest, so those must be right. They try key versions on the data only if no command is suggested.
 //   - An attacker is a revoked build, which tries every key that it could obtain or plant (attacker_test.go).
 //   - The oracle knows everything that has happened, and checks the properties (oracle_test.go). It excuses a failure only if that is a
-//     known limit of the threat model (limits_test.go), and then ends the sequence.
+//     limit that the manual states (limits_test.go), and then ends the sequence.
 //
 // A loss is a recovery from an outdated copy of the node's disk, and a move changes the key version that is recorded for some data.
 // internal/workload/workloadkeys/DESIGN.md defines these and the other terms: counter, root, hold, key record and handover.

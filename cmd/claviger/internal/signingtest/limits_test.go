@@ -6,7 +6,7 @@ import "slices"
 
 // This file has every case in which the model lets something return that was revoked, removed or replaced.
 
-// limit is a case in which the threat model promises nothing further. A panic with it ends the sequence.
+// limit is a case in which the manual promises nothing further. A panic with it ends the sequence.
 type limit string
 
 const (
