@@ -146,13 +146,14 @@ func TestStreamsNeedConstantMemory(t *testing.T) {
 	r.runCommand("claviger init guest orders")
 	_, section, _ := strings.Cut(repo.ReadFile(t, languagesTutorial), "## Seal a large file")
 	r.writeFile("stream.py", []byte(markdowntest.First(t, section, "python")))
-	r.writeFile("both", []byte(fmt.Sprintf(`truncate -s %dM video
+	r.writeFile("both", []byte(fmt.Sprintf(`export PYTHONPATH=%q PYTHONDONTWRITEBYTECODE=1
+truncate -s %dM video
 python3 stream.py seal label video sealed
 python3 stream.py unseal label sealed copy
 cmp video copy
 truncate -s -65552 sealed
 python3 stream.py unseal label sealed cut 2>/dev/null || true
-awk '/VmHWM/ {print "peak", int($2 * 1.024 / 1000)}' /proc/$PPID/status`, *streamMiB)))
+awk '/VmHWM/ {print "peak", int($2 * 1.024 / 1000)}' /proc/$PPID/status`, harness.Checkout("clients/python"), *streamMiB)))
 	output := r.runCommand(ordersAgent+"-- sh -e both && test ! -e cut", `^peak \d+$`)
 	peak, _ := strconv.Atoi(regexp.MustCompile(`peak (\d+)`).FindStringSubmatch(output)[1])
 	t.Logf("with %d MiB, the agent had a peak of %d MB", *streamMiB, peak)
