@@ -447,7 +447,8 @@ def main() -> int:
             value = read_input(args.file)
             result = open_transit(cluster, args.policy, args.name, value, args.context, args.associated_data)
         elif args.command == "age":
-            result = open_age(cluster, *args.address, args.last_counter, read_input(args.file))
+            constraint, name = args.address
+            result = open_age(cluster, constraint, name, args.last_counter, read_input(args.file))
         else:
             result = named_key(cluster, args)
         if args.out:

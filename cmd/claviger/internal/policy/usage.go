@@ -85,7 +85,7 @@ func writeTrial(w io.Writer, t *admin.Trial) {
 	}
 	workloads := len(t.Lose) + len(t.Gain) + len(t.Keep)
 	if workloads == 0 && len(t.Missing) == 0 && len(t.Incomplete) == 0 {
-		fmt.Fprintln(w, "\nNo workload has used this policy since the nodes started.")
+		fmt.Fprintln(w, "\nNo workload that the nodes have seen since they started gains, keeps or loses access.")
 	}
 	if t.More > 0 {
 		fmt.Fprintf(w, "\n%d more kinds of evidence are not shown; affected workloads are listed first.\n", t.More)
