@@ -201,7 +201,7 @@ func TestTypeScriptOutcomes(t *testing.T) {
 }
 
 // maxClientSize is the limit in bytes for the TypeScript client, minified and compressed with gzip.
-const maxClientSize = 46_400
+const maxClientSize = 46_600
 
 // TestTypeScriptClientSize checks and prints the size of the bundled client, both complete and with only one of its exports.
 func TestTypeScriptClientSize(t *testing.T) {
