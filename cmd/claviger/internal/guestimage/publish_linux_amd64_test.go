@@ -186,6 +186,8 @@ func TestPublishCreatesAnOpenPolicyAfterALoss(t *testing.T) {
 	nodes, err := simcluster.RestartWithLoss(t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), slog.New(slog.DiscardHandler))
 	must(t, err)
 	s.nodes = nodes
+	unlock := s.runAndExpect(1, publishFirst, `'claviger (cluster rights acme --unlock-names)'`) // the loss may include the name's owner
+	s.runAndExpect(0, unlock+" --key operator", "accepted")
 	s.runAndExpect(0, publishFirst, `(?s)policy propose --lost.*`+isPublished)
 }
 
