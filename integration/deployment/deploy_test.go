@@ -189,8 +189,8 @@ func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 			}
 		}
 	}
-	if len(built) != 9 || files != 7 {
-		t.Fatalf("the recipes copy the commands %q and %d files, want 9 commands and 7 files", built, files)
+	if len(built) != 9 || files != 5 {
+		t.Fatalf("the recipes copy the commands %q and %d files, want 9 commands and 5 files", built, files)
 	}
 	for _, name := range built {
 		if _, err := os.Stat(harness.Command(t, name)); err != nil {

@@ -4,7 +4,6 @@ package ego
 
 import (
 	"archive/zip"
-	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"net/http/httptest"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/internal/testing/harness"
-	"github.com/claviger/claviger/kds/api"
 )
 
 // testManagedCluster operates nodes and a function host. The daemons start with --setup on empty folders, and the operator
@@ -117,15 +115,9 @@ func (s *site) checkSnapshot(name string) {
 
 func (s *site) addManagedFunctionHost() *process {
 	s.t.Helper()
-	var cluster struct {
-		ID api.ID `json:"cluster_id"`
-	}
-	if err := json.Unmarshal([]byte(s.readFile("cluster.json")), &cluster); err != nil {
-		s.t.Fatal(err)
-	}
 	s.writeFile("fn/root.pem", s.readFile("root.pem"))
 	host := s.startDaemon("fn", runtimeImage, 0, "management API",
-		"fn", "--root", "/data/root.pem", "--cluster-id", cluster.ID.String(), "--setup", "--management", s.addressAt(404), "/data/fn.yaml")
+		"fn", "--root", "/data/root.pem", "--pin", s.pin(), "--setup", "--management", s.addressAt(404), "/data/fn.yaml")
 	s.appendToSpec(fmt.Sprintf(`functions:
   hosts: {fn: %q}
   image: {constraints: [%q]}

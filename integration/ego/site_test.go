@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"crypto/ed25519"
 	"crypto/x509"
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"encoding/pem"
@@ -266,5 +267,11 @@ engine: %s
 open_to_any_owner: true
 collateral: {dir: collateral, url: %s}
 `, s.addressAt(301), s.addressAt(302), engine, s.pccs))
-	return s.startDaemon("fn", runtimeImage, diskTime, ready, "fn", "--root", "/data/root.pem", "--cluster-id", s.cluster.String(), "/data/fn.yaml")
+	return s.startDaemon("fn", runtimeImage, diskTime, ready, "fn", "--root", "/data/root.pem", "--pin", s.pin(), "/data/fn.yaml")
+}
+
+// pin returns the text that a release compiles into the function host.
+func (s *site) pin() string {
+	s.t.Helper()
+	return base64.StdEncoding.EncodeToString([]byte(s.runClaviger("cluster", "status", "--sim", "world.json", "--pin")))
 }

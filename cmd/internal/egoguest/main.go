@@ -21,7 +21,6 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/internal/platform"
-	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,14 +51,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	}, noCheck)
 	begin.Register(node.Flags())
 
-	cluster := ""
-	pin := func() (*clusterfile.File, error) {
-		id, err := api.ParseID(cluster)
-		if err != nil {
-			return nil, err
-		}
-		return &clusterfile.File{ClusterID: id}, nil
-	}
+	pin := ""
 	var managed fnd.SetupFlags
 	fn := daemon.Command(s, "fn CONFIG", "claviger-fn", "", "", func(ctx context.Context, file string) error {
 		root, err := readRoot(s, *rootFile)
@@ -67,15 +59,15 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 			return err
 		}
 		if managed.Setup {
-			open := fnd.Hardware(file, root, pin)
+			open := fnd.Hardware(file, root, fnd.BuiltIn(pin))
 			return fnd.Setup(ctx, s, file, managed.Management, func(c *platform.Collateral, log *slog.Logger) (fnd.Platform, error) {
 				return open(withoutIntel(c), log)
 			})
 		}
-		return fnd.Start(ctx, s, file, root, pin)
+		return fnd.Start(ctx, s, file, root, fnd.BuiltIn(pin))
 	}, noCheck)
 	managed.Register(fn.Flags())
-	fn.Flags().StringVar(&cluster, "cluster-id", "", "the `id` that a released binary has compiled in")
+	fn.Flags().StringVar(&pin, "pin", "", "the `pin` in Base64 that a released binary has compiled in")
 
 	group.AddCommand(node, fn, probeCommand(s), askCommand(s), serveCommand(s), scriptCommand(s))
 	return cli.Run(ctx, group, s, args)
