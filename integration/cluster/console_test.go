@@ -154,7 +154,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	awaitCause("Healthy. No pending actions.")
+	awaitCause("1 weakness.") // the cluster lists no machines
 	database.Stop(t)
 	awaitCause("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
 	w.Nodes["b"].Kill()
@@ -183,11 +183,11 @@ func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 		case "/data/policies":
 			<-r.Context().Done()
 		case "/data/cluster":
-			_, _ = io.WriteString(w, `{"name": "test", "health": [], "operators": [], "cluster": {"cluster_id": "00", "log_size": 0, "members": [], "node_policy": []}}`)
+			_, _ = io.WriteString(w, `{"name": "test", "health": [], "operators": [], "cluster": {"verdict": {}, "cluster_id": "00", "log_size": 0, "members": [], "node_policy": []}}`)
 		case "/data/functions":
 			_, _ = io.WriteString(w, `{"hosts": [], "projects": [], "refusals": []}`)
 		case "/data/waits":
-			_, _ = io.WriteString(w, `{"waits": []}`)
+			_, _ = io.WriteString(w, `{"waits": [], "weaknesses": []}`)
 		default:
 			files.ServeHTTP(w, r)
 		}
@@ -312,7 +312,7 @@ func checkConsolePage(ctx context.Context, t *testing.T, url, save string) error
 	// The search field must find a project by part of its name.
 	var found string
 	err = b.Eval(`new Promise((done) => {
-		const find = document.getElementById('find'), table = document.getElementById('found');
+		const find = document.getElementById('filter-project'), table = document.getElementById('found');
 		location.hash = location.hash.replace('overview', 'functions');
 		new MutationObserver(() => table.textContent.includes('proto') || done(table.textContent)).observe(table, { childList: true });
 		find.value = 'PASSW';

@@ -150,7 +150,7 @@ func checkPruneRefusals(w *testcluster.Cluster) {
 var statementHash = regexp.MustCompile(`(?m)^statement +SHA-256 ([0-9a-f]{16})`)
 
 // recoverFrom recovers the cluster from a directory of archives, with the recovery shares and the single operator's signature.
-func recoverFrom(w *testcluster.Cluster, slot, archives string) {
+func recoverFrom(w *testcluster.Cluster, slot, archives string, approveFlags ...string) {
 	w.T.Helper()
 	w.Claviger("sim", "quote", "--sim", "world.json", "--machine", "laptop", "--image", "orders", "--out", "quote.bin", "--root-out", "root.pem")
 	var cluster struct {
@@ -184,6 +184,7 @@ func recoverFrom(w *testcluster.Cluster, slot, archives string) {
 	w.Claviger(returns...)
 	w.AwaitFile(dir + "recovery-report.json")
 	approve := append([]string{"cluster", "recover", "approve", "--report", dir + "recovery-report.json", "--destroyed", "all"}, known...)
+	approve = append(approve, approveFlags...)
 	shown := w.Claviger(approve...)
 	hash := statementHash.FindStringSubmatch(shown)
 	if hash == nil {

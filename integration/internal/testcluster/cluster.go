@@ -121,10 +121,18 @@ func (c *Cluster) AwaitFile(name string) {
 // StartConsole runs 'claviger console' for the function hosts with these admin addresses, and returns the URL of its page.
 func (c *Cluster) StartConsole(hosts ...string) string {
 	c.T.Helper()
-	console := exec.CommandContext(c.T.Context(), harness.Command(c.T, "claviger"), "console", "--json", "--sim", "world.json")
+	var flags []string
 	for _, admin := range hosts {
-		console.Args = append(console.Args, "--functions", "http://"+admin)
+		flags = append(flags, "--functions", "http://"+admin)
 	}
+	return c.StartConsoleWith(flags...)
+}
+
+// StartConsoleWith runs 'claviger console' with flags, and returns the URL of its page.
+func (c *Cluster) StartConsoleWith(flags ...string) string {
+	c.T.Helper()
+	console := exec.CommandContext(c.T.Context(), harness.Command(c.T, "claviger"), "console", "--json", "--sim", "world.json")
+	console.Args = append(console.Args, flags...)
 	console.Dir = c.Dir
 	out, err := console.StdoutPipe()
 	if err == nil {

@@ -193,7 +193,7 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 	p.Loses = trial.Lose
 	p.LosesIncomplete = len(doubts) > 0
 	for _, w := range p.Loses {
-		p.Says = append(p.Says, "LOSES access: "+nameOf(p.InForce, w.Build)+LossText(w))
+		p.Says = append(p.Says, "LOSES access: "+describeLoss(p.InForce, w))
 	}
 	for _, doubt := range doubts {
 		p.doubtLosses("more workloads may lose access: " + doubt)
@@ -203,11 +203,19 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 	}
 }
 
-// nameOf returns the name that a document has for a build, as a prefix, or "".
-func nameOf(d *govern.Document, b api.Build) string {
+// describeLoss is LossText, after the name that a document has for the build.
+func describeLoss(d *govern.Document, w api.PolicyWitness) string {
+	if name := NameIn(d, w.Build); name != "" {
+		return name + ", " + LossText(w)
+	}
+	return LossText(w)
+}
+
+// NameIn returns the name that a document has for a build, or "".
+func NameIn(d *govern.Document, b api.Build) string {
 	for _, entry := range d.Allow {
 		if entry.Name != "" && buildmatch.Compare(entry, buildmatch.OfUsage(b)).Verdict != buildmatch.Contradicts {
-			return entry.Name + ", "
+			return entry.Name
 		}
 	}
 	return ""

@@ -6,17 +6,17 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 // pendingChange is a statement about a policy that is waiting for signatures.
 type pendingChange struct {
-	policy, statement string
-	says              []string // the statement's description, line by line
-	needs             int      // how many more signatures are needed
-	missing           []string // the approvers who have neither signed nor rejected it
-	backup            bool     // the statement accepts the restore of a backup
-	revokes           bool     // it takes away a build, an approver or a writer
+	policy  string
+	address string   // of the proposal on the page
+	needs   int      // how many more signatures are needed
+	missing []string // the approvers who have neither signed nor rejected it
+	revokes bool     // it takes away a build, an approver or a writer
 }
 
 // changesOf returns the open statements in a policy's history, each with the approvers who can still sign it.
@@ -29,12 +29,10 @@ func changesOf(life *admin.Life) (all []pendingChange) {
 			continue
 		}
 		c := pendingChange{
-			policy:    life.Name,
-			statement: open.Statement,
-			says:      open.Says,
-			backup:    open.Backup,
-			revokes:   open.Revokes,
-			needs:     int(life.Document.Approvers.Threshold),
+			policy:  life.Name,
+			address: policyAddress(life.ID, "proposal", open.Statement),
+			revokes: open.Revokes,
+			needs:   int(life.Document.Approvers.Threshold),
 		}
 		for _, text := range life.Document.Approvers.Keys {
 			key, err := govern.ParseKey(text)
@@ -61,10 +59,6 @@ func changesOf(life *admin.Life) (all []pendingChange) {
 }
 
 func (c *pendingChange) toFinding() finding {
-	command := fmt.Sprintf("claviger policy approve %s --proposal %s --key YOUR_KEY", c.policy, c.statement)
-	if c.backup {
-		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
-	}
 	needed := max(1, c.needs) // the statement is still open, so never report that it needs no signature
 	signatures := countOf(needed, "more signature", "more signatures")
 	subject := "A change to"
@@ -72,35 +66,43 @@ func (c *pendingChange) toFinding() finding {
 		subject = "A revocation in"
 	}
 	return finding{
-		Grade:   gradeAsks,
-		What:    fmt.Sprintf("%s the policy %s needs %s.", subject, c.policy, signatures),
-		Why:     "It can be signed by " + strings.Join(c.missing, " or ") + ".",
-		For:     c.says,
-		Do:      "Read the change in the Policies view. To approve it:",
-		Command: command,
+		Grade: gradeAsks,
+		What:  fmt.Sprintf("%s the policy %s needs %s.", subject, c.policy, signatures),
+		Why:   "It can be signed by " + strings.Join(c.missing, " or ") + ".",
+		Link:  c.address,
 	}
 }
 
-// unconfirmedFindings returns a finding for each team whose policies await their repair.
-func unconfirmedFindings(teams []teamPolicies) (all []finding) {
-	for _, t := range teams {
-		var names []string
-		for _, p := range t.Policies {
-			if p.Unconfirmed {
-				names = append(names, p.Name)
-			}
+// repairFindings reports the policies that await their repair after a restore. The cluster counts those of all teams, and
+// policies has those that the console can name.
+func repairFindings(c *api.Cluster, policies []admin.ListedPolicy) (all []finding) {
+	var closed, unconfirmed []string
+	for _, p := range policies {
+		if p.Closed {
+			closed = append(closed, p.Name)
+		} else if p.Unconfirmed {
+			unconfirmed = append(unconfirmed, p.Name)
 		}
-		if len(names) == 0 {
-			continue
+	}
+	add := func(count int, what, why, who string, names []string) {
+		if count > 0 {
+			all = append(all, finding{
+				Grade:   gradeStops,
+				What:    countOf(count, "policy is", "policies are") + " " + what,
+				Why:     why,
+				For:     names,
+				Do:      "Each of the " + who + " runs:",
+				Command: "claviger repair --key YOUR_KEY",
+			})
 		}
-		all = append(all, finding{
-			Grade:   gradeStops,
-			What:    "Policies of the team " + t.Team + " are unconfirmed after a recovery.",
-			Why:     "They may allow revoked builds again, and their secrets cannot be read.",
-			For:     names,
-			Do:      "Each of their approvers and writers runs:",
-			Command: "claviger repair --key YOUR_KEY",
-		})
+	}
+	add(int(c.ClosedPolicies), "closed after a restore.",
+		"A closed policy releases no keys, because the restore may have lost a revocation.", "approvers and writers", closed)
+	add(int(c.UnconfirmedPolicies)-int(c.ClosedPolicies), "unconfirmed after a restore.",
+		"Such a policy may allow revoked builds again, and its secrets cannot be read.", "approvers and writers", unconfirmed)
+	if c.UnconfirmedPolicies == 0 {
+		add(int(c.PoliciesAwaitingWriters), "waiting for writers after a restore.",
+			"The secrets of such a policy are withheld, because a newer value may be lost.", "writers", nil)
 	}
 	return all
 }

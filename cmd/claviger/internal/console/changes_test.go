@@ -29,7 +29,7 @@ func TestChangesOf(t *testing.T) {
 		prints = append(prints, ssh.FingerprintSHA256(key))
 	}
 	raw, err := json.Marshal(map[string]any{
-		"name": "acme/orders", "document": govern.Document{Approvers: govern.Approvers{Threshold: 3, Keys: keys}},
+		"id": "1d", "name": "acme/orders", "document": govern.Document{Approvers: govern.Approvers{Threshold: 3, Keys: keys}},
 		"open": []any{map[string]any{
 			"statement": "9f", "says": []string{"raises min_svn"}, "signed": []string{"(" + prints[1] + ") (" + prints[0] + ")"}, "rejected": []string{prints[2]},
 		}},
@@ -45,15 +45,8 @@ func TestChangesOf(t *testing.T) {
 	if len(got) != 1 || got[0].needs != 2 || !slices.Equal(got[0].missing, []string{"bob", prints[3]}) {
 		t.Fatalf("changes = %+v, want one that needs 2 signatures, from bob and the unnamed key", got)
 	}
-	if w := got[0].toFinding(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
-		t.Errorf("finding = %+v, want 2 missing signatures and a command with --proposal 9f", w)
-	}
-	// Accepting a backup needs the list of its stores, so the finding must give a different command.
-	if err := json.Unmarshal([]byte(`{"open": [{"accepts_backup": true}]}`), &life); err != nil {
-		t.Fatal(err)
-	}
-	if w := changesOf(&life)[0].toFinding(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
-		t.Errorf("finding for a backup = %+v, want the command 'policy registers --accept-all'", w)
+	if w := got[0].toFinding(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || w.Link != "policies/1d/proposal/9f" {
+		t.Errorf("finding = %+v, want 2 missing signatures and a link to the proposal 9f", w)
 	}
 	if got := changesOf(&admin.Life{}); got != nil {
 		t.Errorf("changes of an empty policy = %+v, want none", got)
@@ -64,15 +57,14 @@ func TestPoliciesThatAreLeftOutAreCounted(t *testing.T) {
 	line := func(name string, open uint64) admin.ListedPolicy {
 		return admin.ListedPolicy{PolicyLine: api.PolicyLine{Name: name, Open: open}}
 	}
-	team := teamPolicies{Policies: []admin.ListedPolicy{line("shop/quiet", 0)}}
+	policies := []admin.ListedPolicy{line("shop/quiet", 0)}
 	for i := range maxChanges {
-		team.Policies = append(team.Policies, line(fmt.Sprint("shop/", i), 1))
+		policies = append(policies, line(fmt.Sprint("shop/", i), 1))
 	}
-	if open, leftOut := withOpenChanges([]teamPolicies{team}); len(open) != maxChanges || leftOut != "" {
+	if open, leftOut := withOpenChanges(policies); len(open) != maxChanges || leftOut != "" {
 		t.Errorf("at the limit: got %d policies and the note %q, want all and no note", len(open), leftOut)
 	}
-	more := teamPolicies{Policies: []admin.ListedPolicy{line("bank/vault", 2)}}
-	open, leftOut := withOpenChanges([]teamPolicies{team, more})
+	open, leftOut := withOpenChanges(append(policies, line("bank/vault", 2)))
 	if len(open) != maxChanges || !strings.HasPrefix(leftOut, "21 policies") || !strings.Contains(leftOut, "bank/vault") {
 		t.Errorf("one above the limit: got %d policies and the note %q, want %d and a note that names bank/vault", len(open), leftOut, maxChanges)
 	}
@@ -86,9 +78,29 @@ func TestOverviewNamesRevocationsAndUnconfirmedPolicies(t *testing.T) {
 	if got := changesOf(&life); len(got) != 1 || !strings.HasPrefix(got[0].toFinding().What, "A revocation") {
 		t.Errorf("changes = %+v, want only the revocation", got)
 	}
-	policies := []admin.ListedPolicy{{}, {PolicyLine: api.PolicyLine{Name: "acme/shop"}, Unconfirmed: true}}
-	got := unconfirmedFindings([]teamPolicies{{Policies: policies[:1]}, {Policies: policies}})
-	if len(got) != 1 || !slices.Equal(got[0].For, []string{"acme/shop"}) {
-		t.Errorf("findings = %+v, want one for acme/shop", got)
+	policies := []admin.ListedPolicy{
+		{},
+		{PolicyLine: api.PolicyLine{Name: "acme/shop"}, Unconfirmed: true},
+		{PolicyLine: api.PolicyLine{Name: "acme/bank"}, Unconfirmed: true, Closed: true},
+	}
+	got := repairFindings(&api.Cluster{UnconfirmedPolicies: 3, ClosedPolicies: 2}, policies)
+	if len(got) != 2 || !slices.Equal(got[0].For, []string{"acme/bank"}) || !slices.Equal(got[1].For, []string{"acme/shop"}) {
+		t.Fatalf("findings = %+v, want one for the closed acme/bank, and one for acme/shop", got)
+	}
+	if !strings.HasPrefix(got[0].What, "2 policies are closed") {
+		t.Errorf("the headline is %q, want it to count the closed policies of other teams too", got[0].What)
+	}
+}
+
+// Accepting a backup needs the list of its stores, so it takes another command.
+func TestApproveCommand(t *testing.T) {
+	id := api.ID{1}
+	for acceptsBackup, want := range map[bool]string{
+		false: "claviger policy approve " + id.String() + " --proposal 9f --key YOUR_KEY",
+		true:  "claviger policy registers " + id.String() + " --accept-all BACKUP --key YOUR_KEY",
+	} {
+		if got := approveCommand(id, "9f", acceptsBackup); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

@@ -87,6 +87,11 @@ func (f *consoleFlags) validate() error {
 	if len(f.teams) > 0 && f.key == "" {
 		return cli.Usagef("--team needs --key: the cluster lists policies only to team members and approvers")
 	}
+	if f.key != "" {
+		if _, err := os.Stat(f.key); err != nil {
+			return cli.Usagef("--key: %w", err)
+		}
+	}
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
 		return cli.Usagef("--listen %q: use a loopback address such as 127.0.0.1:8080, because the page is protected only by its secret URL", f.listen)
 	}
@@ -102,9 +107,6 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	if f.key != "" && len(f.teams) == 0 {
-		if _, err := os.Stat(f.key); err != nil {
-			return cli.Usagef("--key: %w", err)
-		}
 		f.teams = teamsInJournal(s, f.key, target.File.ClusterID)
 	}
 	reader, err := newConsoleReader(s, f)
@@ -181,7 +183,7 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	router.Handle("/data/trails", data(reader.getTrails)).Methods(http.MethodGet)
 	router.Handle("/data/waits", data(reader.getFindings)).Methods(http.MethodGet)
 	router.Handle("/data/policies", data(reader.getPolicies)).Methods(http.MethodGet)
-	router.Handle("/data/policies/{team}/{name}", data(reader.getPolicy)).Methods(http.MethodGet)
+	router.Handle("/data/policies/{id}", data(reader.getPolicy)).Methods(http.MethodGet)
 	files, err := fs.Sub(consoleFiles, "console")
 	if err != nil {
 		panic(err) // cannot happen: the name is valid

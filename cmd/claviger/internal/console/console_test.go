@@ -32,7 +32,7 @@ func TestConsoleSecret(t *testing.T) {
 		{"GET", "/data/cluster", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/cluster", "127.0.0.1:7", "Bearer secre", 403, "complete address"},
 		{"GET", "/data/policies", "127.0.0.1:7", "Basic secret", 403, "complete address"},
-		{"GET", "/data/policies/acme/orders", "127.0.0.1:7", "", 403, "complete address"},
+		{"GET", "/data/policies/00", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/functions", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/projects?find=a", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/activity", "127.0.0.1:7", "", 403, "complete address"},
@@ -56,5 +56,13 @@ func TestConsoleSecret(t *testing.T) {
 		if policy := w.Header().Get("Content-Security-Policy"); c.code != 421 && !strings.HasPrefix(policy, "default-src 'none'; script-src 'self';") {
 			t.Errorf("%s: Content-Security-Policy = %q, want it to allow only the console's own scripts", c.path, policy)
 		}
+	}
+}
+
+func TestMissingKeyFileIsNamed(t *testing.T) {
+	t.Parallel()
+	f := consoleFlags{key: "no-such-key", teams: []string{"acme"}, listen: "127.0.0.1:0"}
+	if err := f.validate(); err == nil || !strings.HasPrefix(err.Error(), "--key: ") {
+		t.Errorf("got %v, want an error about --key", err)
 	}
 }

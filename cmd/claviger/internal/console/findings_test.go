@@ -113,8 +113,8 @@ func TestFindings(t *testing.T) {
 		})}}, "harms Calls of project bb0000000000… wait for commits of other hosts: 20 conflicting commits; harms Asynchronous calls of project passwords have been queued since 02:00 UTC: up to 8 calls"},
 		"no policies":              {observations{cluster: clusterView(""), unreadReason: "denied"}, "harms This page cannot read all policies"},
 		"no policies in an outage": {observations{cluster: clusterView("bc"), unreadReason: "denied"}, "stops The cluster has lost its quorum: apps that ask for keys"},
-		"a pending policy change": {observations{cluster: clusterView("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false, false}}},
-			"harms Node b does not answer; asks A change to the policy acme/orders needs 1 more signature: raises min_svn"},
+		"a pending policy change": {observations{cluster: clusterView("b"), changes: []pendingChange{{policy: "acme/orders", needs: 1, missing: []string{"bob", "carol"}}}},
+			"harms Node b does not answer; asks A change to the policy acme/orders needs 1 more signature"},
 	} {
 		var got []string
 		all := c.findings(testNow, map[string]string{projectA: "passwords"})
@@ -262,5 +262,36 @@ func TestRefusedFunctionHostIsNoFaultOfTheNetwork(t *testing.T) {
 	all := seen.findings(testNow, nil)
 	if len(all) != 1 || !strings.HasPrefix(all[0].What, "The cluster refuses the function host") {
 		t.Errorf("got the findings %+v, want only the refusal", all)
+	}
+}
+
+// The status of the cluster may be older than a symptom, so only a later one can rule the nodes out.
+func TestNetworkIsBlamedOnlyAfterTheNodesWereAskedAgain(t *testing.T) {
+	t.Parallel()
+	working := clusterView("")
+	working.Answering = []string{"a", "b", "c"}
+	for name, s := range map[string]*observations{
+		"unread metrics": {nodes: []reading{{source: "http://a:1", err: errors.New("refused")}}},
+		"a cut-off host": {hosts: []hostView{functionHostView("fn-1", "quorum")}},
+	} {
+		for i, step := range []struct {
+			status *clusterstatus.View
+			want   bool
+		}{{working, false}, {working, true}, {clusterView("bc"), false}, {working, false}} {
+			s.recordCluster(step.status, nil)
+			all := s.findings(testNow, nil)
+			if got := strings.Contains(fmt.Sprint(all), "Check the network"); got != step.want {
+				t.Errorf("%s, status %d: the network is blamed: %v, want %v; %v", name, i, got, step.want, all)
+			}
+		}
+	}
+}
+
+func TestNoCommandForTheLogOfAnUnknownMachine(t *testing.T) {
+	t.Parallel()
+	s := observations{hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}}}
+	got := new(consoleReader).completeCommands(s.findings(testNow, nil))
+	if len(got) != 1 || got[0].Command != "" || !strings.HasSuffix(got[0].Do, "its log.") {
+		t.Errorf("findings = %+v, want advice without a command", got)
 	}
 }

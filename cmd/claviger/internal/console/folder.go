@@ -79,6 +79,7 @@ func (f *clusterFolder) managementURLs(ofFunctionHosts bool) (urls []string) {
 const logsCommand = "claviger cluster logs DIR NAME"
 
 // completeCommand fills in the placeholders DIR and NAME of a remedy. For a finding about several machines, it returns one line for each.
+// If the folder has none of them, the placeholders stay.
 func (f *clusterFolder) completeCommand(found finding) string {
 	if !strings.HasPrefix(found.Command, "claviger cluster ") || !strings.Contains(found.Command, " DIR") {
 		return found.Command
@@ -89,13 +90,16 @@ func (f *clusterFolder) completeCommand(found finding) string {
 	if f.managementKey != "" {
 		flags = " --management-key YOUR_ADMIN_KEY" // the console's key may have only the role metrics
 	}
+	if found.concerns == nil {
+		return command + rest + flags
+	}
 	var lines []string
 	for _, m := range f.readMachines() {
-		if found.concerns != nil && found.concerns(m) {
+		if found.concerns(m) {
 			lines = append(lines, command+" "+m.Name+flags)
 		}
 	}
-	return cmp.Or(strings.Join(lines, "\n"), command+rest+flags)
+	return cmp.Or(strings.Join(lines, "\n"), found.Command)
 }
 
 func isKeyNode(m clusterspec.Machine) bool { return !m.Functions }

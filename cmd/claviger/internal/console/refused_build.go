@@ -65,19 +65,42 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 
 // explainRefusal adds to an event what the policy says of its refused build, and the command that would allow a new one.
 func explainRefusal(e *event, history buildmatch.History, sameCluster string) {
-	build, err := constraints.ParseConstraint(e.Build)
+	build, entry, err := parseBuild(e.Build)
 	if err != nil || e.Code != string(api.CodePolicyDenied) {
 		return
 	}
-	entry, err := govern.AlternativeOf(build)
-	if err != nil {
-		return
-	}
 	standing := history.StandingOf(buildmatch.OfSummary(entry), nil)
+	e.buildName = standing.Name
+	e.buildID = standing.ID
 	if standing.Status != buildmatch.Listed { // the event lacks the machine, and the build may have been allowed since
 		e.Standing = standing.Says
 	}
 	if e.Unlisted && standing.Status == buildmatch.NeverListed && entry.CheckNew() == nil {
 		e.Command = fmt.Sprintf("claviger policy allow %s %s --key YOUR_KEY%s", remedy.Word(e.Policy), remedy.Word(build.String()), sameCluster)
+	}
+}
+
+func parseBuild(text string) (constraints.Constraint, govern.Alternative, error) {
+	build, err := constraints.ParseConstraint(text)
+	if err != nil {
+		return build, govern.Alternative{}, err
+	}
+	entry, err := govern.AlternativeOf(build)
+	return build, entry, err
+}
+
+// copyCommands gives the refusals of audit trails the commands of the same refusals in the nodes' lists, which the page then omits.
+func copyCommands(trail []trailEvent, recent []event) {
+	for _, e := range recent {
+		_, entry, err := parseBuild(e.Build)
+		if err != nil || e.Command == "" {
+			continue
+		}
+		for i, refusal := range trail {
+			isSameBuild := buildmatch.Compare(entry, buildmatch.OfRecord(refusal.measurements)).Verdict != buildmatch.Contradicts
+			if isSameBuild && e.Constraint == "POLICY:"+refusal.PolicyID.String() {
+				trail[i].Command = e.Command
+			}
+		}
 	}
 }

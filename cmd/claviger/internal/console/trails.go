@@ -52,26 +52,22 @@ type trailEvent struct {
 	Count uint64    `json:"count,omitempty"`
 
 	// These depend on the policy's present state, so only a view has them.
-	Label    string `json:"label"`           // the name of the build, or else the id of its entry or its own
-	Standing string `json:"standing"`        // what the policy says of the build
-	Entry    int    `json:"entry,omitempty"` // the number of the entry in force that has the build's code
-	Revoked  bool   `json:"revoked,omitempty"`
+	namedBuild
+	Command string `json:"command,omitempty"` // see copyCommands
 
 	measurements api.Build
 }
 
-// trailFilter selects the events whose policy and build contain these texts.
-type trailFilter struct{ policy, build string }
-
 // trailSubject is what equal refusals have in common.
 type trailSubject struct {
-	Policy  string   `json:"policy"`
-	Request string   `json:"request"`
-	Build   string   `json:"build"` // its id, as in 'claviger audit'
-	Machine api.ID   `json:"machine"`
-	Code    api.Code `json:"code,omitempty"`
-	Means   string   `json:"means,omitempty"`
-	Clauses string   `json:"clauses,omitempty"`
+	Policy   string   `json:"policy"`
+	PolicyID api.ID   `json:"policy_id"`
+	Request  string   `json:"request"`
+	Build    string   `json:"build"` // its id, as in 'claviger audit'
+	Machine  api.ID   `json:"machine"`
+	Code     api.Code `json:"code,omitempty"`
+	Means    string   `json:"means,omitempty"`
+	Clauses  string   `json:"clauses,omitempty"`
 }
 
 // trailsView is the audit trails on the page. Gaps and Unread map a text to the policies that it concerns.
@@ -86,7 +82,7 @@ type trailsView struct {
 
 // getTrails reads what is new in the trails, and returns their newest lines.
 func (r *consoleReader) getTrails(req *http.Request) (any, error) {
-	filter := trailFilter{policy: req.URL.Query().Get("policy"), build: req.URL.Query().Get("build")}
+	filter := filterOf(req)
 	r.trails.mu.Lock()
 	defer r.trails.mu.Unlock()
 	if err := r.listTrails(req.Context()); err != nil {
@@ -112,7 +108,11 @@ func (r *consoleReader) getTrails(req *http.Request) (any, error) {
 		}
 		return nil
 	})
-	return viewOfTrails(tails, filter), err
+	view := viewOfTrails(tails, filter)
+	if r.simulated && len(view.Refusals) > 0 {
+		copyCommands(view.Refusals, r.readEvents(req.Context()).Refusals)
+	}
+	return view, err
 }
 
 // listTrails makes r.trails match the teams' present policies.
@@ -209,25 +209,24 @@ func (t *trailTail) addPage(page audittrail.Page) {
 func keepLast[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
 // selectEvents returns the newest events of one of the tail's lists that pass a filter, with the standing of their builds.
-func (t *trailTail) selectEvents(list []trailEvent, filter trailFilter) (selected []trailEvent) {
-	if !strings.Contains(t.policy.Name, filter.policy) {
+func (t *trailTail) selectEvents(list []trailEvent, filter eventFilter) (selected []trailEvent) {
+	if !filter.selectsPolicy(t.policy.Name) {
 		return nil
 	}
-	standings := map[string]buildmatch.Standing{}
+	known := map[string]namedBuild{}
 	for _, e := range slices.Backward(list) {
 		key := fmt.Sprint(e.measurements)
-		standing, known := standings[key]
-		if !known {
-			standing = t.history.StandingOf(buildmatch.OfRecord(e.measurements), nil)
-			standings[key] = standing
+		if _, ok := known[key]; !ok {
+			known[key] = nameBuild(t.history, buildmatch.OfRecord(e.measurements))
 		}
-		if !strings.Contains(standing.Name+" "+standing.ID+" "+e.Build, filter.build) {
+		e.namedBuild = known[key]
+		hashes := []string{e.id, e.Build}
+		for _, register := range buildmatch.Registers(e.measurements) {
+			hashes = append(hashes, register.Value)
+		}
+		if !filter.selectsBuild(e.name, hashes...) {
 			continue
 		}
-		e.Label = standing.Label()
-		e.Standing = standing.Says
-		e.Entry = standing.Entry
-		e.Revoked = standing.Status == buildmatch.Revoked
 		selected = append(selected, e)
 		if len(selected) == maxEvents {
 			break
@@ -239,17 +238,18 @@ func (t *trailTail) selectEvents(list []trailEvent, filter trailFilter) (selecte
 
 func trailEventOf(l audittrail.Line) trailEvent {
 	return trailEvent{Time: l.Time, Count: l.Count, measurements: l.Build, trailSubject: trailSubject{
-		Policy:  l.Policy,
-		Request: sanitizeText(l.Request(), maxReasonText),
-		Build:   l.BuildID,
-		Machine: l.Machine,
-		Code:    l.Code,
-		Means:   keyRefusals[l.Code],
-		Clauses: strings.Join(l.Clauses, ", "),
+		Policy:   l.Policy,
+		PolicyID: l.PolicyID,
+		Request:  sanitizeText(l.Request(), maxReasonText),
+		Build:    l.BuildID,
+		Machine:  l.Machine,
+		Code:     l.Code,
+		Means:    keyRefusals[l.Code],
+		Clauses:  explainClauses(l.Clauses),
 	}}
 }
 
-func viewOfTrails(tails []*trailTail, filter trailFilter) trailsView {
+func viewOfTrails(tails []*trailTail, filter eventFilter) trailsView {
 	view := trailsView{Complete: []string{}, Gaps: map[string][]string{}, Unread: map[string][]string{}}
 	slices.SortFunc(tails, func(a, b *trailTail) int { return strings.Compare(a.policy.Name, b.policy.Name) })
 	for _, t := range tails {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -21,7 +22,7 @@ func TestTrailKeepsItsNewestLines(t *testing.T) {
 		release := audittrail.Line{BuildID: fmt.Sprint(i), Time: time.Unix(int64(i/10), 0)}
 		tail.addPage(audittrail.Page{Lines: []audittrail.Line{release}, Refusals: []audittrail.Line{refusal}})
 	}
-	view := viewOfTrails([]*trailTail{tail}, trailFilter{})
+	view := viewOfTrails([]*trailTail{tail}, eventFilter{})
 	if len(tail.releases) != maxTrailEvents || view.Releases[0].Build != "1999" {
 		t.Errorf("%d releases are kept, and %s is shown first; want %d and 1999", len(tail.releases), view.Releases[0].Build, maxTrailEvents)
 	}
@@ -44,15 +45,15 @@ func TestFilterFindsAnOlderBuildByName(t *testing.T) {
 	for range 2 * maxEvents {
 		tail.addPage(releaseTo(current))
 	}
-	found := viewOfTrails([]*trailTail{tail}, trailFilter{policy: "orders", build: "orders-1"}).Releases
+	found := viewOfTrails([]*trailTail{tail}, eventFilter{policy: "orders", build: "orders-1"}).Releases
 	if len(found) != 1 || found[0].Label != "orders-1" || !found[0].Revoked {
 		t.Errorf("got %+v, want the one release to the revoked build", found)
 	}
-	found = viewOfTrails([]*trailTail{tail}, trailFilter{build: "b2b2"}).Releases
-	if len(found) != maxEvents || found[0].Entry != 1 {
-		t.Errorf("got %+v, want %d releases that lead to entry 1", found, maxEvents)
+	found = viewOfTrails([]*trailTail{tail}, eventFilter{build: "b2b2"}).Releases
+	if len(found) != maxEvents || !strings.HasSuffix(found[0].Link, "/build/b2b2b2b2b2b2b2b2") {
+		t.Errorf("got %+v, want %d releases that lead to the build's id", found, maxEvents)
 	}
-	if found = viewOfTrails([]*trailTail{tail}, trailFilter{policy: "billing"}).Releases; len(found) != 0 {
+	if found = viewOfTrails([]*trailTail{tail}, eventFilter{policy: "billing"}).Releases; len(found) != 0 {
 		t.Errorf("got %+v for another policy, want nothing", found)
 	}
 }
@@ -63,7 +64,7 @@ func TestUnreadTrailsAreNamed(t *testing.T) {
 	late.recordOutcome(late.readToEnd(t.Context(), audittrail.Trail{}, time.Time{}))
 	denied := &trailTail{policy: api.PolicyLine{Name: "acme/theirs"}, releases: make([]trailEvent, 1)}
 	denied.recordOutcome(&api.Problem{Code: api.CodeStatement, Stage: "signatures"})
-	view := viewOfTrails([]*trailTail{late, denied}, trailFilter{})
+	view := viewOfTrails([]*trailTail{late, denied}, eventFilter{})
 	if view.Readable != 1 || len(view.Unread) != 2 || len(view.Releases) != 0 {
 		t.Errorf("got %+v, want one readable policy, a remark on each, and no line of the denied one", view)
 	}

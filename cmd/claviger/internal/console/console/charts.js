@@ -132,15 +132,6 @@ function chartCard(activity, kind, title, totalCaption) {
 	return card;
 }
 
-/**
- * Replaces a chart for which the console has no source of data. flag is the command-line flag that adds one.
- * @param {string} title
- * @param {string} flag
- */
-function placeholderCard(title, flag) {
-	return el('div', 'card', el('h3', '', title), el('p', 'quiet', 'Not known. Start the console with ', el('code', '', flag), '.'));
-}
-
 /** @param {Activity} activity */
 function releasesCard(activity) {
 	if (activity.nodes) return chartCard(activity, 'releases', 'Keys, secrets and certificates', 'released since the nodes started');
@@ -150,7 +141,7 @@ function releasesCard(activity) {
 /** @param {Activity} activity */
 function callsCard(activity) {
 	if (activity.hosts) return chartCard(activity, 'calls', 'Calls answered', 'since the hosts started');
-	return placeholderCard('Calls answered', '--functions URL');
+	return '';
 }
 
 /** @param {Activity} activity */
@@ -158,7 +149,7 @@ function refusalsCard(activity) {
 	if (activity.nodes && activity.hosts) return chartCard(activity, 'refusals', 'Refusals', 'since the daemons started');
 	if (activity.nodes) return chartCard(activity, 'refusals', 'Refusals by nodes', 'since the nodes started');
 	if (activity.hosts) return chartCard(activity, 'refusals', 'Refused calls', 'since the hosts started');
-	return placeholderCard('Refusals', '--node URL');
+	return el('div', 'card', el('h3', '', 'Refusals'), el('p', 'quiet', 'Not known. Start the console with ', el('code', '', '--node URL'), '.'));
 }
 
 /** @param {Activity} activity */

@@ -1,11 +1,12 @@
 // @ts-check
-// The view of the cluster and its nodes, and the cluster's tile in the overview.
+// The view of the cluster and its nodes, and their tiles in the overview.
 import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, table, updateSection, withShortIDs } from './page.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number, admitted_index: number}} Member */
 /**
  * @typedef {object} Cluster
+ * @property {{grade: 'healthy' | 'degraded' | 'down'}} verdict That of 'claviger cluster status'.
  * @property {string} cluster_id
  * @property {number} epoch
  * @property {number} node_policy_version
@@ -147,18 +148,17 @@ function describeFirmwareRisk(risk) {
 	return parts;
 }
 
-/** @param {Health} health */
-const isHealthy = ({ answers, alone, stuck, node }) => answers && !alone && !stuck && !node?.disk;
-
 /**
  * @param {Cluster} cluster
- * @param {Health[]} health
+ * @param {boolean} isWeak
  */
-function clusterState(cluster, health) {
+function clusterState(cluster, isWeak) {
 	if (cluster.ended) return el('p', 'figure bad', 'Ended by the operators');
 	if (cluster.majority === false) return el('p', 'figure bad', 'Quorum lost');
 	if (cluster.majority || !cluster.members.some((member) => member.leader)) return el('p', 'figure bad', 'No leader');
-	return health.every(isHealthy) && !cluster.lone_voter ? el('p', 'figure good', 'Serving') : el('p', 'figure care', 'Serving, degraded');
+	if (cluster.closed_policies) return el('p', 'figure bad', 'Policies closed');
+	if (cluster.verdict.grade !== 'healthy') return el('p', 'figure care', 'Serving, degraded');
+	return isWeak ? el('p', 'figure care', 'Serving, but weak') : el('p', 'figure good', 'Serving');
 }
 
 /** @param {Cluster} cluster */
@@ -176,24 +176,35 @@ function describeRepairs(cluster) {
 	return el('p', 'bad', `${waiting} the repair after a restore. Closed, and releasing nothing: ${cluster.closed_policies ?? 0}.`);
 }
 
-/** @param {Cluster} cluster */
-function adviseMachines(cluster) {
-	if (cluster.machines?.nodes) return '';
-	return el('p', 'care', 'Any machine that satisfies the node policy may hold the root secrets. On your own servers, list the machines: see ',
-		el('code', '', 'claviger cluster machines --help'), '.');
-}
-
 /** @param {number | undefined} count */
-const describeListed = (count) => (count ? `${count} listed` : 'any');
+const describeListed = (count) => (count ? `${count} listed` : el('span', 'care', 'any'));
 
 /** @param {...(Node | string)} children */
 const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
+/**
+ * Shows which software releases the nodes run, and when the first collateral expires.
+ * @param {Health[]} health
+ * @param {string} now
+ */
+function updateNodesTile(health, now) {
+	const answering = health.filter((h) => h.answers);
+	const releaseOf = (/** @type {Health} */ h) => h.node?.release ?? 'unknown';
+	const releases = [...new Set(answering.map(releaseOf))];
+	const slotsOf = (/** @type {string} */ release) => answering.filter((h) => releaseOf(h) === release).map((h) => h.slot).join(', ');
+	const [firstExpiry] = answering.flatMap((h) => h.collateral_until ?? []).sort((a, b) => Date.parse(a) - Date.parse(b));
+	updateSection('nodes-tile', el('div', 'card',
+		el('h2', '', link('cluster', 'Nodes')),
+		releases.length > 1 ? el('p', 'figure care', 'Mixed releases') : el('p', 'figure', `Release ${releases[0] ?? 'unknown'}`),
+		el('p', 'quiet', ...releases.map((release) => `${releases.length > 1 ? release : 'It'} runs on ${slotsOf(release)}. `),
+			firstExpiry ? el('span', '', 'Collateral: ', daysLeft(firstExpiry, now), '.') : '')));
+}
+
 export async function showCluster() {
-	/** @type {Promise<Operators & {cluster: Cluster, name: string, health: Health[], now: string, node_policy_weaknesses?: string[]}>} */
+	/** @type {Promise<Operators & {cluster: Cluster, name: string, health: Health[], now: string, weak?: boolean, node_policy_weaknesses?: string[]}>} */
 	const answer = fetchData('/data/cluster');
 	answer.catch(() => updateTile(el('p', 'figure bad', 'No answer')));
-	const { cluster, health, name, now, node_policy_weaknesses: weaknesses = [], ...operators } = await answer;
+	const { cluster, health, name, now, weak = false, node_policy_weaknesses: weaknesses = [], ...operators } = await answer;
 	byId('cluster-name').textContent = `· ${name}`;
 
 	const answering = health.filter((h) => h.answers).length;
@@ -208,10 +219,10 @@ export async function showCluster() {
 		Log: formatCount(cluster.log_size, 'entry', 'entries'),
 		Id: el('code', '', cluster.cluster_id),
 	});
-	updateTile(clusterState(cluster, health), el('p', 'quiet', summary), describeRepairs(cluster));
+	updateTile(clusterState(cluster, weak), el('p', 'quiet', summary));
+	updateNodesTile(health, now);
 	updateSection('cluster',
-		el('div', 'card', clusterState(cluster, health), el('p', '', summary), describeRepairs(cluster),
-			adviseMachines(cluster), figures),
+		el('div', 'card', clusterState(cluster, weak), el('p', '', summary), describeRepairs(cluster), figures),
 		el('h2', '', 'Nodes'),
 		nodeTable(cluster.members, health, now),
 		el('h2', '', 'Operators'),

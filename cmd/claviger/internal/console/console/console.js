@@ -2,9 +2,9 @@
 // The entry point of the page of 'claviger console'. It switches between the views, and refreshes their sections.
 import { setUpRangeButtons, showCharts } from './charts.js';
 import { showCluster } from './cluster.js';
-import { setUpFilter } from './filter.js';
-import { setUpProjectSearch, showFunctions } from './functions.js';
-import { byId, ConsoleUnavailable, formatTimeOfDay, link, route } from './page.js';
+import { bindFilter } from './filter.js';
+import { showFunctions } from './functions.js';
+import { byId, ConsoleUnavailable, formatTimeOfDay, link, route, updateLinks } from './page.js';
 import { showPolicies, showSelectedPolicy } from './policies.js';
 import { showRecent } from './recent.js';
 import { showTrails } from './trails.js';
@@ -32,7 +32,7 @@ const sectionsInSummary = ['cluster', 'hosts', 'policies'];
 
 /** For some sections, the other sections that show data from the same answer, and so become stale with them. */
 const dependentSections = new Map([
-	['cluster', ['cluster-tile']],
+	['cluster', ['cluster-tile', 'nodes-tile', 'waits']],
 	['hosts', ['hosts-tile', 'projects', 'calls']],
 	['recent', ['last-refusals']],
 ]);
@@ -95,7 +95,8 @@ async function refresh(id, show) {
 async function refreshSummary() {
 	try {
 		await showWaits(sectionsInSummary.every(isFresh));
-		byId('time').textContent = `As of ${currentTime()}`;
+		const { at } = byId('cluster').dataset;
+		byId('time').textContent = at ? `As of ${at}` : '';
 	} catch {
 		// refresh has already displayed the reason.
 		const summary = byId('summary');
@@ -122,6 +123,15 @@ async function refreshVisiblePolicy() {
 	if (!byId('view-policies').hidden) await refresh('policy', showSelectedPolicy);
 }
 
+/** Shows the list of policies. The selected one is refreshed even if that fails, so that it is marked as stale too. */
+async function showPolicyView() {
+	try {
+		await showPolicies();
+	} finally {
+		await refreshVisiblePolicy();
+	}
+}
+
 const tabs = new Map([...viewTitles].map(([id, title]) => [id, link(id, title)]));
 
 /** Shows the view that the address names, and returns its element. */
@@ -140,29 +150,28 @@ function openView() {
 /** Opens the new view, and moves the focus there, so that a screen reader announces it. */
 async function onNavigation() {
 	const view = openView();
-	const { item } = route();
-	if (!item) {
+	updateLinks();
+	if (!route().item) {
 		view.querySelector('h1')?.focus({ preventScroll: true });
 		scrollTo(0, 0);
 	}
 	await refreshVisiblePolicy();
-	if (!item || item !== route().item) return;
-	byId('policy').focus();
-	byId('policy').querySelector('.selected')?.scrollIntoView({ block: 'center' });
 }
 
 byId('views').append(...tabs.values());
 openView();
 addEventListener('hashchange', () => void onNavigation());
-setUpProjectSearch((show) => void refresh('found', show));
-setUpFilter(() => void refresh('trails', showTrails).then(() => refresh('recent', showRecent)));
+bindFilter('project', () => refresh('hosts', showFunctions));
+for (const name of /** @type {const} */ (['policy', 'build', 'outcome'])) {
+	bindFilter(name, () => refresh('trails', showTrails).then(() => refresh('recent', showRecent)));
+}
 setUpRangeButtons(() => void refresh('charts', showCharts));
 await Promise.all([
-	keepRefreshing('cluster', showCluster, slowRefreshMs),
+	keepRefreshing('cluster', showCluster, fastRefreshMs),
 	keepRefreshing('hosts', showFunctions, fastRefreshMs),
 	keepRefreshing('charts', showCharts, fastRefreshMs),
 	keepRefreshing('recent', showRecent, fastRefreshMs),
 	keepRefreshing('trails', () => showTrails().then(() => refresh('recent', showRecent)), slowRefreshMs),
-	keepRefreshing('policies', () => showPolicies().then(refreshVisiblePolicy), slowRefreshMs),
+	keepRefreshing('policies', showPolicyView, slowRefreshMs),
 ]);
 document.body.dataset['ready'] = 'yes';

@@ -4,11 +4,19 @@
 
 /** @typedef {Node | string} Child A string becomes a text node, and the empty string displays nothing. */
 
-/** Parses the page's address, which has the form #SECRET/VIEW/ITEM. Browsers do not send the fragment to any server. */
+/** Parses the page's address, which has the form #SECRET/VIEW/ITEM?FILTER. Browsers do not send the fragment to any server. */
 export function route() {
-	const [secret = '', view = '', ...item] = location.hash.slice(1).split('/');
-	return { secret, view, item: item.join('/') };
+	const [path = '', query = ''] = location.hash.slice(1).split('?');
+	const [secret = '', view = '', ...item] = path.split('/');
+	return { secret, view, item: item.join('/'), filter: new URLSearchParams(query) };
 }
+
+/**
+ * Returns the address of a view or an item.
+ * @param {string} target
+ * @param {URLSearchParams} filter
+ */
+export const addressOf = (target, filter = route().filter) => `#${route().secret}/${target}${filter.size ? '?' : ''}${filter.toString()}`;
 
 /** The command that serves this page does not answer, or refuses the page's requests. */
 export class ConsoleUnavailable extends Error {}
@@ -52,7 +60,7 @@ export function el(tag, className, ...children) {
 }
 
 /**
- * Gives an element a key, by which updateSection restores its focus, its scroll position and whether it is open.
+ * Gives an element a key, which says what thing it displays. An update never reuses it for another thing.
  * @template {HTMLElement} E
  * @param {string} key
  * @param {E} element
@@ -70,50 +78,59 @@ export function withKey(key, element) {
  */
 export function link(target, text, className = '') {
 	const anchor = withKey(target, el('a', className, text));
-	anchor.setAttribute('href', `#${route().secret}/${target}`);
+	anchor.setAttribute('href', addressOf(target));
 	return anchor;
 }
 
-/** @param {HTMLElement} section */
-const keyedElements = (section) => /** @type {HTMLElement[]} */ ([...section.querySelectorAll('[data-key]')]);
-
-/** @param {HTMLElement} element */
-const keyOf = (element) => element.dataset['key'];
+/** Makes all links keep the filter of the present address. */
+export function updateLinks() {
+	for (const anchor of document.links) anchor.setAttribute('href', addressOf(anchor.dataset['key'] ?? ''));
+}
 
 /**
- * Replaces the content of a section, and preserves the state of its elements that have a key. It changes nothing while the user has
- * selected text in the section, so that the text can be copied.
+ * @param {Node} old
+ * @param {Node} fresh
+ */
+function isSameThing(old, fresh) {
+	if (!(old instanceof Element && fresh instanceof Element)) return old.isEqualNode(fresh);
+	return old.tagName === fresh.tagName && ['class', 'data-key'].every((name) => old.getAttribute(name) === fresh.getAttribute(name));
+}
+
+/**
+ * Gives an element the content of another one. It keeps the nodes that still display the same thing, so that they keep the focus, the
+ * selection and their scroll position, and stay expanded.
+ * @param {Element} element
+ * @param {Element} model
+ */
+function copyContent(element, model) {
+	const unused = [...element.childNodes];
+	const children = [...model.childNodes].map((fresh) => {
+		const at = unused.findIndex((old) => isSameThing(old, fresh));
+		const [old] = at < 0 ? [] : unused.splice(at, 1);
+		if (old instanceof Element && fresh instanceof Element) {
+			for (const name of old.getAttributeNames()) {
+				if (name !== 'open' && !fresh.hasAttribute(name)) old.removeAttribute(name);
+			}
+			for (const { name, value } of fresh.attributes) old.setAttribute(name, value);
+			copyContent(old, fresh);
+		}
+		return old ?? fresh;
+	});
+	for (const old of unused) old.remove();
+	children.forEach((child, i) => {
+		if (element.childNodes[i] !== child) element.insertBefore(child, element.childNodes[i] ?? null);
+	});
+}
+
+/**
+ * Shows new content in a section at once, whatever the user is doing there.
  * @param {string} id
  * @param {...Child} children
  */
 export function updateSection(id, ...children) {
-	const section = byId(id);
-	const fresh = el('div', '', ...children);
-	const selection = getSelection();
-	if (selection && !selection.isCollapsed && section.contains(selection.anchorNode)) return;
-
-	const oldElements = keyedElements(section);
-	const openKeys = new Set(oldElements.filter((e) => e instanceof HTMLDetailsElement && e.open).map(keyOf));
-	for (const details of fresh.querySelectorAll('details')) {
-		if (openKeys.has(keyOf(details))) details.open = true;
-	}
-
-	const current = el('div', '');
-	for (const node of section.childNodes) current.append(node.cloneNode(true));
-	if (fresh.isEqualNode(current)) return;
-
-	const focused = oldElements.findLast((e) => e.contains(document.activeElement));
-	const focusedKey = focused && keyOf(focused);
-	const scrollPositions = new Map(oldElements.map((e) => [keyOf(e), e.scrollTop]));
-	section.replaceChildren(...fresh.childNodes);
-
-	const newElements = keyedElements(section);
-	for (const e of newElements) e.scrollTop = scrollPositions.get(keyOf(e)) ?? 0;
-	if (focusedKey) {
-		const successor = newElements.find((e) => keyOf(e) === focusedKey);
-		const focusTarget = successor?.querySelector('summary') ?? successor;
-		focusTarget?.focus({ preventScroll: true });
-	}
+	const focused = document.activeElement;
+	copyContent(byId(id), el('div', '', ...children.filter(Boolean)));
+	if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus({ preventScroll: true }); // it has moved
 }
 
 /**
@@ -142,9 +159,12 @@ export function table(caption, headings, rows) {
 		return cell;
 	};
 	const headRow = withRole('tr', 'row', ...headings.map((heading) => withRole('th', 'columnheader', heading)));
-	const bodyRows = rows.map((cells) => withRole('tr', 'row', ...cells.map(bodyCell)));
+	const bodyRows = rows.map((cells) => {
+		const row = withRole('tr', 'row', ...cells.map(bodyCell));
+		return withKey(row.firstChild?.textContent ?? '', row);
+	});
 
-	const result = withRole('table', 'table');
+	const result = withKey(headings.join(), withRole('table', 'table'));
 	if (caption) result.append(el('caption', '', caption));
 	result.append(withRole('thead', 'rowgroup', headRow), withRole('tbody', 'rowgroup', ...bodyRows));
 	return result;
@@ -168,14 +188,31 @@ export const list = (items) => el('ul', '', ...items.map((item) => el('li', '', 
  */
 export const expandable = (key, summary, content) => withKey(key, el('details', '', el('summary', '', summary), content));
 
-/** @param {string} text */
-export const codeBlock = (text) => el('pre', '', el('code', '', text));
-
 /**
- * Displays an id or hash. The style sheet truncates a long one, but copying it gives the whole text.
+ * Displays a command or a constraint, with a button that copies it.
  * @param {string} text
  */
-export const shortID = (text) => el('code', text.length > 20 ? 'short' : '', text);
+export function codeBlock(text) {
+	const code = el('code', '', text);
+	const button = el('button', '', 'Copy');
+	button.addEventListener('click', () => {
+		navigator.clipboard.writeText(text).then(() => button.replaceChildren('Copied'), () => getSelection()?.selectAllChildren(code));
+	});
+	button.addEventListener('blur', () => button.replaceChildren('Copy'));
+	return withKey(text, el('div', 'command', el('pre', '', code), button));
+}
+
+/**
+ * Displays an id or hash. The style sheet truncates a long one until it has the focus, which also selects it for copying.
+ * @param {string} text
+ */
+export function shortID(text) {
+	if (text.length <= 20) return el('code', '', text);
+	const code = withKey(text, el('code', 'short', text));
+	code.tabIndex = 0;
+	code.addEventListener('focus', () => getSelection()?.selectAllChildren(code));
+	return code;
+}
 
 /**
  * Displays a sentence with its hashes and SSH fingerprints truncated. It moves an approver's name in front of the fingerprint.

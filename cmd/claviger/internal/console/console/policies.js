@@ -1,22 +1,24 @@
 // @ts-check
-// The view of the teams' policies, with the effects that their open proposals would have.
+// The view of the teams' policies, with the plans of their open proposals.
+import { buildNameAndStatus } from './builds.js';
 import { describeBuild } from './cluster.js';
 import {
-	byId, codeBlock, definitionList, el, fetchData, formatCount, formatTime, link, list, route, shortID, table, updateSection, withShortIDs,
+	byId, codeBlock, definitionList, el, fetchData, formatCount, formatTime, link, list, route, shortID, table, updateSection, withKey,
+	withShortIDs,
 } from './page.js';
 
 /** @typedef {import('./cluster.js').Build} Build */
-/** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
-/** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Workload */
+/** @typedef {import('./builds.js').NamedBuild} NamedBuild */
+/** @typedef {Build & NamedBuild & {tcb_status: string, last: string, releases: number, svn?: number, proposed_name?: string}} Workload */
 /**
- * @typedef {object} Effect The workloads that would lose, gain or keep access if a proposal were accepted.
- * @property {Workload[]} lose
- * @property {Workload[]} gain
- * @property {Workload[]} keep
- * @property {number} more
- * @property {string[]} [missing] The nodes that did not answer.
- * @property {string[]} [incomplete] The other reasons why more workloads may lose access.
- * @property {boolean} [narrows_keys]
+ * @typedef {object} Plan What 'claviger policy approve' shows of a proposal, and the workloads that would gain or keep access.
+ * @property {string[]} [says]
+ * @property {{statement: string}[]} [ends] The other proposals that end with it.
+ * @property {string} [command]
+ * @property {string} [problem] The command's error, in place of all other fields.
+ * @property {Workload[]} [gain]
+ * @property {Workload[]} [keep]
+ * @property {string} [trial_problem] Why gain and keep are missing.
  */
 /**
  * @typedef {object} Statement An accepted statement of a policy, or an open proposal.
@@ -26,8 +28,6 @@ import {
  * @property {string[]} signed
  * @property {string[]} [rejected]
  * @property {string} [expires]
- * @property {boolean} [expired]
- * @property {boolean} [accepts_backup]
  * @property {string} [time]
  * @property {number} [number]
  */
@@ -47,41 +47,53 @@ import {
  * @property {boolean} [closed]
  */
 /**
- * @typedef {object} Inventory The key versions of a policy, and the builds that have obtained them.
+ * @typedef {object} Inventory The key versions of a policy.
  * @property {{counter: number, state: string, holders: string[]}[]} versions
  * @property {number} [more_holders]
- * @property {(Build & {counter: number, day: string})[]} uses
  */
 /** @typedef {{name: string, version: number, size?: number, time?: string, writers?: string[], deleted?: boolean}} Secret */
 /** @typedef {{list: Secret[], warning?: string}} Secrets */
 /**
  * @typedef {object} PolicyDetails Each field that ends in _problem says why the field before it is missing.
  * @property {Policy} policy
- * @property {Record<string, Effect>} effects The effect of each open proposal, by its id.
- * @property {string} [effects_problem]
+ * @property {{name?: string, id: string}[]} revoked
+ * @property {Record<string, Plan>} plans By the id of each open proposal that has not expired.
+ * @property {(Build & NamedBuild & {counter: number, day: string})[]} uses The builds that have obtained keys.
  * @property {Inventory} [inventory]
  * @property {string} [inventory_problem]
  * @property {Secrets} [secrets]
  * @property {string} [secrets_problem]
- * @property {string} same_cluster The flags that make a command use the same cluster as the console.
  */
-/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number, unconfirmed?: boolean}} PolicySummary */
+/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number, unconfirmed?: boolean, closed?: boolean}} PolicySummary */
 /** @typedef {{team: string, policies: PolicySummary[] | null, problem?: string}} Team */
 
-/** The name of the first policy that waits for approvals, or else of the first policy. */
+/** The id of the policy that is shown if the address names none. It stays the same, so that the page never changes under its reader. */
 let defaultPolicy = '';
 let displayedPolicy = '';
 
-// The address of a policy is TEAM/NAME, and that of an entry is TEAM/NAME/NUMBER.
-const selectedPolicy = () => route().item.split('/').slice(0, 2).join('/') || defaultPolicy;
-const selectedEntry = () => Number(route().item.split('/')[2]);
+/** The item of the address to which the page has last scrolled. */
+let revealedItem = '';
+
+// The address of a policy is its id. It may go on with /build/ID or /proposal/HASH, which select a part of it.
+const selectedPolicy = () => route().item.split('/')[0] || defaultPolicy;
+const selectedPart = () => route().item.split('/').slice(1).join('/');
+
+/**
+ * Highlights an element if the address selects it.
+ * @param {string} part
+ * @param {HTMLElement} element
+ */
+function addressable(part, element) {
+	element.classList.toggle('selected', part === selectedPart());
+	return withKey(part, element);
+}
 
 /** @param {Team} team */
 function policyTable({ policies, problem }) {
 	if (problem) return el('p', 'bad', problem);
 	if (!policies?.length) return el('p', 'card quiet', 'The team has no policy that your key may read.');
 	const rows = policies.map((policy) => [
-		link(`policies/${policy.name}`, policy.unconfirmed ? `${policy.name} (UNCONFIRMED)` : policy.name),
+		el('span', '', link(`policies/${policy.id}`, policy.name), policy.unconfirmed ? el('span', 'bad', policy.closed ? ' closed' : ' unconfirmed') : ''),
 		policy.open ? el('span', 'care', String(policy.open)) : 'none',
 		String(policy.accepted),
 		String(policy.counter),
@@ -94,7 +106,7 @@ export async function showPolicies() {
 	const { teams } = await fetchData('/data/policies');
 	const policies = teams.flatMap((team) => team.policies ?? []);
 	const first = policies.find((policy) => policy.open) ?? policies[0];
-	defaultPolicy = first?.name ?? '';
+	if (!policies.some(({ id }) => id === defaultPolicy)) defaultPolicy = first?.id ?? '';
 
 	if (!teams.length) {
 		updateSection('policies', el('div', 'card',
@@ -106,15 +118,33 @@ export async function showPolicies() {
 }
 
 export async function showSelectedPolicy() {
-	const name = selectedPolicy();
-	if (name !== displayedPolicy) {
+	const id = selectedPolicy();
+	const section = byId('policy');
+	if (id !== displayedPolicy) {
 		// The previous policy must not stay visible under the address of this one.
-		byId('policy').replaceChildren();
-		delete byId('policy').dataset['at'];
+		section.replaceChildren();
+		delete section.dataset['at'];
 	}
-	displayedPolicy = name;
-	if (name) await showPolicy(name);
+	displayedPolicy = id;
+	if (!id) return;
+
+	/** @type {PolicyDetails | {policy: null}} */
+	const details = await fetchData(`/data/policies/${encodeURIComponent(id)}`);
+	if (id !== selectedPolicy()) return; // the user has selected another policy meanwhile
+	if (details.policy) showPolicy(details);
+	else updateSection('policy', el('p', 'card bad', 'The cluster has no policy with the id in this address.'));
+
+	const { item } = route();
+	if (item && item !== revealedItem) {
+		section.focus();
+		section.querySelector('.selected')?.scrollIntoView();
+	}
+	revealedItem = item;
 }
+
+addEventListener('hashchange', () => {
+	revealedItem = '';
+});
 
 /** Matches the name of a measurement and its value. */
 const measurementPattern = /\b([A-Z][A-Z0-9_]+|enclave) ([0-9a-f]{64,})\b/g;
@@ -170,7 +200,7 @@ function compareMeasurements(line, counterpart, fullHashes) {
 }
 
 /** @param {string} line */
-const isWarning = (line) => /^(WARNING:|WEAK |ATTENTION:|FREEZES )/.test(line);
+const isWarning = (line) => /^(WARNING:|LOSES |WEAK |ATTENTION:|FREEZES )/.test(line);
 
 /**
  * Displays the warnings among the lines that describe a policy or a change.
@@ -199,26 +229,29 @@ export function changeList(lines, fullHashes) {
 
 /**
  * Describes the document in force. Its first lines are those of its entries, in their order.
- * @param {Policy} policy
+ * @param {PolicyDetails} details
  */
-function policyCard({ says, builds, constraint }) {
+function policyCard({ policy: { says, builds, constraint }, revoked }) {
 	const items = says.filter((line) => !isWarning(line)).map((line, i) => {
 		const build = builds.find(({ entries }) => entries.includes(i + 1));
 		if (!build) return el('li', '', withShortIDs(line));
 		const measurements = line.replace(/^allows +/, '').slice(build.name ? `${build.name}: `.length : 0);
 		const title = el('div', '', 'allows ', el('strong', '', build.name ?? 'a build'), ', id ', shortID(build.id));
-		return el('li', i + 1 === selectedEntry() ? 'selected' : '', title, el('div', 'quiet', withShortIDs(measurements)));
+		return addressable(`build/${build.id}`, el('li', '', title, el('div', 'quiet', withShortIDs(measurements))));
 	});
-	return el('div', 'card', ...warningsIn(says), el('ul', '', ...items), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(constraint));
+	const revokedItems = revoked.map(({ name, id }) => addressable(`build/${id}`,
+		el('li', '', el('span', 'bad', 'revoked '), el('strong', '', name ?? 'a build'), ', id ', shortID(id))));
+	return el('div', 'card', ...warningsIn(says), el('ul', '', ...items, ...revokedItems),
+		el('p', 'label', 'Constraint for requesting its keys'), codeBlock(constraint));
 }
 
 /** @param {Workload} workload */
 function workloadItem(workload) {
-	const { svn, tcb_status: status, releases, last, failures } = workload;
-	if (!status) return el('li', '', describeBuild(workload), `, last seen on ${last.slice(0, 10)}`);
+	const { label, proposed_name: proposedName, svn, tcb_status: status, releases, last } = workload;
+	const newName = proposedName && proposedName !== label ? `, proposed as ${proposedName}` : '';
 	const version = svn === undefined ? '' : `, security version ${svn}`;
-	const reasons = (failures ?? []).map(({ alternative, clause, want, got }) => withShortIDs(`${alternative ?? ''} ${clause}: want ${want}, got ${got}`));
-	return el('li', '', describeBuild(workload), `${version}, TCB ${status}, releases: ${releases}, last seen at ${formatTime(last)}`, list(reasons));
+	return el('li', '', buildNameAndStatus(workload), `${newName}: `, describeBuild(workload),
+		`${version}, TCB ${status}, releases: ${releases}, last seen at ${formatTime(last)}`);
 }
 
 /**
@@ -231,59 +264,60 @@ function workloadGroup(title, className, workloads) {
 	return el('div', '', el('strong', className, title), el('ul', '', ...workloads.map(workloadItem)));
 }
 
-/** @param {Effect} effect */
-function describeEffect({ lose, gain, keep, missing, incomplete, narrows_keys: narrowsKeys }) {
-	const parts = [workloadGroup('LOSES access', 'bad', lose), workloadGroup('Gains access', 'good', gain), workloadGroup('Keeps access', '', keep)];
-	for (const reason of incomplete ?? []) parts.push(el('div', 'bad', `More workloads may lose access: ${reason}.`));
-	if (narrowsKeys) parts.push(el('div', 'care', 'The new rules for keys or certificates are not evaluated here.'));
-	if (missing) return [...parts, el('p', 'bad', `No answer from ${missing.join(', ')}: workloads that obtained keys there may also lose access.`)];
-	if (!parts.some(Boolean)) return ['No workload has used this policy since the nodes started.'];
-	return parts;
+/**
+ * @param {Plan} plan
+ * @param {string} policyID
+ */
+function describePlan({ ends = [], command, problem, gain = [], keep = [], trial_problem: trialProblem }, policyID) {
+	if (!command) return [el('p', 'warning', `'claviger policy approve' fails for this proposal, so its warnings are missing here: ${problem ?? ''}`)];
+	return [
+		...ends.map(({ statement }) => el('p', '', 'It ends the proposal ', link(`policies/${policyID}/proposal/${statement}`, statement.slice(0, 16)), '.')),
+		workloadGroup('Gains access', 'care', gain),
+		workloadGroup('Keeps access', '', keep),
+		trialProblem ? el('p', 'quiet', `The workloads that gain or keep access are not shown: ${trialProblem}`) : '',
+		el('p', 'label', 'To approve it'),
+		codeBlock(command),
+	];
 }
 
 /**
  * @param {Statement} proposal
  * @param {PolicyDetails} details
  */
-function proposalCard(proposal, { policy, effects, same_cluster: clusterFlags }) {
-	if (proposal.expired) {
+function proposalCard(proposal, { policy, plans }) {
+	const plan = plans[proposal.statement];
+	if (!plan) {
 		const title = `Expired: ${proposal.kind}, not approved by ${proposal.expires ?? ''}`;
 		return el('div', 'card', el('h3', '', title), changeList(proposal.says, true));
 	}
-	const effect = effects[proposal.statement];
 	let signatures = `Signed by ${proposal.signed.join(', ') || 'nobody'}.`;
 	if (proposal.rejected?.length) signatures += ` Rejected by ${proposal.rejected.join(', ')}.`;
-	const command = proposal.accepts_backup
-		? `claviger policy registers ${policy.name} --accept-all BACKUP --key YOUR_KEY`
-		: `claviger policy approve ${policy.name} --proposal ${proposal.statement} --key YOUR_KEY`;
 	return el('div', 'card waiting',
-		el('h3', '', `Waiting: ${proposal.kind}, until ${proposal.expires ?? ''}`),
-		changeList(proposal.says, true),
+		el('h3', '', `Waiting: ${proposal.kind} of ${policy.name}, until ${proposal.expires ?? ''}`),
+		changeList(plan.says ?? proposal.says, true),
 		el('p', '', withShortIDs(signatures)),
-		...(effect ? describeEffect(effect) : []),
-		el('p', 'label', 'To approve it'),
-		codeBlock(command + clusterFlags));
+		...describePlan(plan, policy.id));
 }
 
 /**
  * Lists the builds that have obtained keys of one version. Version 0 stands for secrets and certificates.
- * @param {Inventory} inventory
+ * @param {PolicyDetails['uses']} allUses
  * @param {number} version
  */
-function buildsThatUsed(inventory, version) {
-	const uses = inventory.uses.filter((use) => use.counter === version).toReversed();
+function buildsThatUsed(allUses, version) {
+	const uses = allUses.filter((use) => use.counter === version).toReversed();
 	if (!uses.length) return 'none';
-	return list(uses.map((use) => el('span', '', `last on ${use.day}: `, describeBuild(use))));
+	return list(uses.map((use) => el('span', '', buildNameAndStatus(use), `, last on ${use.day}: `, describeBuild(use))));
 }
 
 /** @param {PolicyDetails} details */
-function describeKeyVersions({ inventory, inventory_problem: problem }) {
+function describeKeyVersions({ inventory, uses, inventory_problem: problem }) {
 	if (!inventory) return [el('p', 'card quiet', `The holders are not shown: ${problem ?? ''}`)];
 	const rows = inventory.versions.toReversed().map(({ counter, state, holders }) => [
 		`Version ${counter}`,
 		el('span', state === 'disabled' ? 'word care' : 'word', state),
 		holders.length ? list(holders.map(withShortIDs)) : 'none',
-		buildsThatUsed(inventory, counter),
+		buildsThatUsed(uses, counter),
 	]);
 	return [
 		table('', ['version', 'state', 'holders', 'builds that got keys'], rows),
@@ -308,10 +342,10 @@ function describeSecrets({ secrets, secrets_problem: problem }) {
 }
 
 /** @param {PolicyDetails} details */
-function certificatesCard({ policy, inventory }) {
+function certificatesCard({ policy, inventory, uses }) {
 	const { certificates } = policy.document;
 	const card = el('div', 'card', definitionList({ 'DNS names': certificates?.dns?.join(', ') ?? 'none', Lifetime: certificates?.lifetime ?? '24h' }));
-	if (inventory) card.append(el('p', 'label', 'Builds that got certificates or secrets'), buildsThatUsed(inventory, 0));
+	if (inventory) card.append(el('p', 'label', 'Builds that got certificates or secrets'), buildsThatUsed(uses, 0));
 	card.append(el('p', 'quiet', 'The cluster keeps no list of certificates. The view ', link('activity', 'Activity'), ' has the newest ones.'));
 	return card;
 }
@@ -327,21 +361,30 @@ function historyTable(history) {
 	return table('', ['statement', 'when', 'what', 'signed by'], rows);
 }
 
-/** @param {string} name */
-async function showPolicy(name) {
-	const path = name.split('/').map(encodeURIComponent).join('/');
-	/** @type {PolicyDetails} */
-	const details = await fetchData(`/data/policies/${path}`);
-	if (name !== selectedPolicy()) return; // the user has selected another policy meanwhile
+/**
+ * Explains why nothing is highlighted, if the policy lacks the part that the address selects.
+ * @param {PolicyDetails} details
+ */
+function describeMissingPart({ policy, revoked }) {
+	const [kind, id] = selectedPart().split('/');
+	if (kind === 'build' && ![...policy.builds, ...revoked].some((build) => build.id === id)) {
+		return el('p', 'card care selected', 'No entry in the stored history of this policy has exactly the build in this address.');
+	}
+	if (kind !== 'proposal' || policy.open.some(({ statement }) => statement === id)) return '';
+	const wasApplied = policy.history.some(({ statement }) => statement === id);
+	return el('p', 'card care selected', `The proposal in this address ${wasApplied ? 'has been applied' : 'is no longer waiting'}.`);
+}
 
-	const { policy, effects_problem: effectsProblem } = details;
+/** @param {PolicyDetails} details */
+function showPolicy(details) {
+	const { policy } = details;
 	updateSection('policy',
 		el('h2', '', policy.name),
+		describeMissingPart(details),
 		policy.unconfirmed ? el('p', 'bad', 'Unconfirmed: a recovery may have lost changes, even revocations.') : '',
 		policy.closed ? el('p', 'bad', 'Closed: it releases no keys until its approvers have reopened it with claviger repair.') : '',
-		policyCard(policy),
-		effectsProblem ? el('p', 'bad', effectsProblem) : '',
-		...policy.open.map((proposal) => proposalCard(proposal, details)),
+		policyCard(details),
+		...policy.open.map((proposal) => addressable(`proposal/${proposal.statement}`, proposalCard(proposal, details))),
 		el('h2', '', 'Key versions'),
 		...describeKeyVersions(details),
 		el('h2', '', 'Secrets'),

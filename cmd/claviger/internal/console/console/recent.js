@@ -1,7 +1,7 @@
 // @ts-check
 // The lists of the newest key releases and refusals.
-import { currentFilter, showsOutcome } from './filter.js';
-import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID, updateSection, withShortIDs } from './page.js';
+import { eventQuery, showsOutcome } from './filter.js';
+import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID, updateSection, withKey, withShortIDs } from './page.js';
 
 /**
  * @typedef {object} Event A key release or a refusal.
@@ -21,6 +21,7 @@ import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID
  * @property {string} [policy] The name of the policy that the constraint refers to.
  * @property {string} [standing] What that policy says of the refused build.
  * @property {string} [command] The command that proposes the refused build for that policy.
+ * @property {boolean} [filtered] The filter hides the event.
  * @property {number} [repeats] The number of older, equal events, which mergeRepeats sets.
  */
 
@@ -48,6 +49,15 @@ function describeSubject({ project, calls, kind, stage, constraint, from, key, p
 	return [el('strong', '', key ?? noun), key ? ` ${noun}, ` : ', ', policy ? `policy ${policy}` : shortID(constraint)];
 }
 
+/**
+ * Returns what equal events have in common. The time, the reporting daemon and the client's port may differ.
+ * @param {Event} event
+ */
+const identityOf = (event) => JSON.stringify({ ...event, time: '', by: '', repeats: 0, from: withoutPort(event.from) });
+
+/** @param {string} command */
+export const offerBuild = (command) => [el('p', '', 'If you recognise this build and it should have access, propose it:'), codeBlock(command)];
+
 /** @param {string} instant */
 export function eventTime(instant) {
 	const time = el('time', 'quiet', formatRelativeTime(instant));
@@ -62,14 +72,15 @@ export function eventTime(instant) {
  */
 function eventItem(event, withDetails) {
 	const { code, stage, means, reason, build, standing, command, from, by, repeats } = event;
-	const item = el('li', '', el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : ''), eventTime(event.time));
+	const subject = el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : '');
+	const item = withKey(identityOf(event), el('li', '', subject, eventTime(event.time)));
 	if (standing) item.append(el('p', '', `${standing}.`));
 	if (code) item.append(el('p', '', el('code', 'bad', code), stage ? ` at ${stage}` : '', means ? ` ${means}.` : ''));
 	if (build) item.append(el('p', '', 'Refused build: ', withShortIDs(build.replace(' SEC:STALE', ''))));
 	if (!withDetails) return item;
 
 	if (reason && (command || !standing)) item.append(el('p', '', el('q', '', withShortIDs(reason.replace(denialIntroduction, '')))));
-	if (command) item.append(el('p', '', 'If you recognise this build and it should have access, propose it:'), codeBlock(command));
+	if (command) item.append(...offerBuild(command));
 	item.append(el('p', 'quiet', from ? `from ${from}, by ${by}` : `by ${by}`));
 	return item;
 }
@@ -84,22 +95,21 @@ export function eventList(outcome, title, items, textIfEmpty) {
 	if (!showsOutcome(outcome)) return [];
 	const heading = el('h2', '', title);
 	if (!items.length) return [heading, el('p', 'card quiet', textIfEmpty)];
-	const parts = [heading, el('ol', 'events', ...items.slice(0, visibleEvents))];
+	const parts = [heading, withKey(title, el('ol', 'events', ...items.slice(0, visibleEvents)))];
 	const older = items.slice(visibleEvents);
 	if (older.length) parts.push(expandable(title, `${older.length} older`, el('ol', 'events', ...older)));
 	return parts;
 }
 
 /**
- * Merges equal refusals into the newest one, so that a workload that retries does not fill the list. The time, the reporting daemon and
- * the client's port may differ.
+ * Merges equal refusals into the newest one, so that a workload that retries does not fill the list.
  * @param {Event[]} events The events, newest first.
  */
 function mergeRepeats(events) {
 	/** @type {Map<string, Event & {repeats: number}>} */
 	const merged = new Map();
 	for (const event of events) {
-		const identity = JSON.stringify({ ...event, time: '', by: '', from: withoutPort(event.from) });
+		const identity = identityOf(event);
 		const newest = merged.get(identity);
 		if (newest) newest.repeats++;
 		else merged.set(identity, { ...event, repeats: 0 });
@@ -129,21 +139,19 @@ export function leaveOutPolicies(policies) {
 }
 
 /**
- * Reports whether the activity view lists an event. A refusal with a command stays, because the audit trail has no commands.
+ * Reports whether the activity view lists an event.
  * @param {Event} event
  */
-function isListed({ policy = '', build = '', standing = '', command }) {
-	const filter = currentFilter();
-	const isInTrail = policiesWithTrails.includes(policy) && !command;
-	return !isInTrail && policy.includes(filter.policy) && `${build} ${standing}`.includes(filter.build);
-}
+const isListed = ({ policy = '', filtered }) => !filtered && !policiesWithTrails.includes(policy);
 
 export async function showRecent() {
+	const query = eventQuery();
 	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
-	const { releases, refusals, missing, nodes } = await fetchData('/data/recent');
+	const { releases, refusals, missing, nodes } = await fetchData(`/data/recent?${query}`);
+	if (query !== eventQuery()) return; // the user has typed on
 	const mergedRefusals = mergeRepeats(refusals);
 	showRefusalsInOverview(mergedRefusals);
-	const hidesEvents = ![...releases, ...refusals].every(isListed);
+	const hidesEvents = [...releases, ...refusals].some((event) => event.filtered);
 	const textIfEmpty = missing.length || !nodes || hidesEvents ? 'None is known.' : 'None since the daemons started.';
 	const clients = policiesWithTrails.length ? 'Other clients' : 'All clients';
 	const itemsOf = (/** @type {Event[]} */ events) => events.filter(isListed).map((event) => eventItem(event, true));
