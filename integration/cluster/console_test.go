@@ -314,7 +314,7 @@ func checkConsolePage(ctx context.Context, t *testing.T, url, save string) error
 	err = b.Eval(`new Promise((done) => {
 		const find = document.getElementById('filter-project'), table = document.getElementById('found');
 		location.hash = location.hash.replace('overview', 'functions');
-		new MutationObserver(() => table.textContent.includes('proto') || done(table.textContent)).observe(table, { childList: true });
+		new MutationObserver(() => table.textContent.includes('proto') || done(table.textContent)).observe(table, { childList: true, subtree: true });
 		find.value = 'PASSW';
 		find.dispatchEvent(new Event('input'));
 	})`, &found)

@@ -34,17 +34,17 @@ func TestConsoleNeverHoldsBackAVerdict(t *testing.T) {
 
 	selectCommand := "getSelection().selectAllChildren(" + find("#waits pre", "may-stop c") + ")"
 	s.Nodes["c"].Kill()
-	s.awaitText("#waits", "The cluster works")
+	s.awaitText("#waits", "The cluster has a quorum")
 	s.do(selectCommand)
 	s.StartNode("c")
 	s.awaitText("#summary", "Healthy")
 	s.Nodes["c"].Kill()
-	s.awaitText("#waits", "The cluster works")
+	s.awaitText("#waits", "The cluster has a quorum")
 	s.do(selectCommand)
 	s.Nodes["b"].Kill()
 	s.awaitText("#waits", "Do not stop any running node")
 	s.awaitText("#cluster-tile", "Quorum lost")
-	if text := s.text("#waits"); strings.Contains(text, "The cluster works") {
+	if text := s.text("#waits"); strings.Contains(text, "The cluster has a quorum") {
 		t.Errorf("without a quorum, the overview says:\n%s", text)
 	}
 	s.checkLayout("no-quorum")

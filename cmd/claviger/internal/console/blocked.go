@@ -24,7 +24,7 @@ func (r *consoleReader) followBlocked(ctx context.Context) {
 	for {
 		var all []finding
 		for _, team := range r.teams {
-			found, err := r.readBlocked(ctx, team, denied)
+			found, err := readAcrossRestore(func() ([]finding, error) { return r.readBlocked(ctx, team, denied) })
 			all = append(all, found...)
 			if err != nil {
 				all = append(all, finding{

@@ -15,9 +15,9 @@ import (
 
 // memberFindings reports the problems of a cluster that still has a quorum.
 func memberFindings(c *clusterstatus.View, now time.Time) (all []finding) {
-	outlook := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
+	outlook := fmt.Sprintf("The cluster has a quorum, and survives the loss of %d more.", c.Survives)
 	if c.Survives == 0 {
-		outlook = "The cluster works. The next loss stops it, and puts its keys at risk."
+		outlook = "The cluster has a quorum, but the next loss stops it, and puts its keys at risk."
 	}
 	all = loneVoterFindings(c.LoneVoter)
 	for i, m := range c.Members {

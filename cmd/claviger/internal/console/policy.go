@@ -82,7 +82,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 			out.Uses = append(out.Uses, namedUse{use, nameBuild(history, buildmatch.OfUsage(use.Build))})
 		}
 	}
-	out.Secrets, err = secretadmin.OverviewOf(ctx, &r.Reader, id.String())
+	out.Secrets, err = secretadmin.OverviewOfPolicy(ctx, &r.Reader, history.Policy)
 	if err != nil {
 		out.SecretsProblem = cli.Plain(err.Error())
 	}

@@ -27,7 +27,7 @@ func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 	var policies []admin.ListedPolicy
 	unread := "" // why some pending changes may be missing
 	for _, team := range r.teams {
-		list, err := r.lister.List(req.Context(), &r.Reader, team)
+		list, err := readAcrossRestore(func() ([]admin.ListedPolicy, error) { return r.lister.List(req.Context(), &r.Reader, team) })
 		t := teamPolicies{Team: team, Policies: list}
 		if err != nil {
 			t.Problem = cli.Plain(err.Error())
@@ -52,6 +52,15 @@ func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 		})
 	}
 	return map[string]any{"teams": teams}, err
+}
+
+// readAcrossRestore repeats a read whose signed request has waited through a restore, and so was for the previous epoch.
+func readAcrossRestore[T any](read func() (T, error)) (T, error) {
+	result, err := read()
+	if err != nil && admin.Code(err) == admin.CodeStale {
+		return read()
+	}
+	return result, err
 }
 
 // maxChanges limits the number of policies whose pending changes are read.

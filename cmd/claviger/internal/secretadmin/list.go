@@ -53,6 +53,20 @@ func OverviewOf(ctx context.Context, r *admin.Reader, name string) (*Overview, e
 	if err != nil {
 		return nil, err
 	}
+	return overviewOfList(name, list, d), nil
+}
+
+// OverviewOfPolicy is like OverviewOf, but asks for a policy by its id, because another one may have taken its name.
+func OverviewOfPolicy(ctx context.Context, r *admin.Reader, p *api.Policy) (*Overview, error) {
+	team, _, _ := govern.SplitName(p.Name)
+	list, d, err := List(ctx, r, team, p.ID.String())
+	if err != nil {
+		return nil, err
+	}
+	return overviewOfList(p.Name, list, d), nil
+}
+
+func overviewOfList(name string, list api.SecretList, d *govern.Document) *Overview {
 	o := &Overview{List: append([]api.SecretInfo{}, list.Secrets...)} // never nil, so that it is encoded as a JSON array
 	for _, info := range o.List {
 		for i, fingerprint := range info.Writers {
@@ -62,7 +76,7 @@ func OverviewOf(ctx context.Context, r *admin.Reader, name string) (*Overview, e
 	if list.Unconfirmed {
 		o.Warning = UnconfirmedText(name)
 	}
-	return o, nil
+	return o
 }
 
 // UnconfirmedText explains that a policy's secrets await confirmation after a recovery.

@@ -112,10 +112,11 @@ const hasRequests = (activity) => activity.bars.some(({ releases, calls, refusal
  */
 function chartCard(activity, kind, title, totalCaption) {
 	const total = activity.totals[kind];
+	const caption = total.partial ? 'by the daemons that answer' : totalCaption;
 	const totalFigure = el('span', total.heard && !total.partial ? 'figure' : 'figure care', formatTally(total));
 	const card = el('div', `card ${kind}`,
 		el('h3', '', title),
-		el('p', '', totalFigure, ' ', el('span', 'quiet', total.heard ? totalCaption : '')));
+		el('p', '', totalFigure, ' ', el('span', 'quiet', total.heard ? caption : '')));
 	if (!hasRequests(activity)) return card;
 
 	const barMs = activity.bar_seconds * 1000;

@@ -191,12 +191,15 @@ function updateNodesTile(health, now) {
 	const answering = health.filter((h) => h.answers);
 	const releaseOf = (/** @type {Health} */ h) => h.node?.release ?? 'unknown';
 	const releases = [...new Set(answering.map(releaseOf))];
-	const slotsOf = (/** @type {string} */ release) => answering.filter((h) => releaseOf(h) === release).map((h) => h.slot).join(', ');
+	const nodesWith = (/** @type {string} */ release) => {
+		const slots = answering.filter((h) => releaseOf(h) === release).map((h) => h.slot);
+		return `${slots.length > 1 ? 'nodes' : 'node'} ${slots.join(', ')}`;
+	};
 	const [firstExpiry] = answering.flatMap((h) => h.collateral_until ?? []).sort((a, b) => Date.parse(a) - Date.parse(b));
 	updateSection('nodes-tile', el('div', 'card',
 		el('h2', '', link('cluster', 'Nodes')),
 		releases.length > 1 ? el('p', 'figure care', 'Mixed releases') : el('p', 'figure', `Release ${releases[0] ?? 'unknown'}`),
-		el('p', 'quiet', ...releases.map((release) => `${releases.length > 1 ? release : 'It'} runs on ${slotsOf(release)}. `),
+		el('p', 'quiet', ...releases.map((release) => `${releases.length > 1 ? `${release} on` : 'On'} ${nodesWith(release)}. `),
 			firstExpiry ? el('span', '', 'Collateral: ', daysLeft(firstExpiry, now), '.') : '')));
 }
 

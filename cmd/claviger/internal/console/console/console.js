@@ -5,7 +5,7 @@ import { showCluster } from './cluster.js';
 import { bindFilter } from './filter.js';
 import { showFunctions } from './functions.js';
 import { byId, ConsoleUnavailable, formatTimeOfDay, link, route, updateLinks } from './page.js';
-import { showPolicies, showSelectedPolicy } from './policies.js';
+import { clearSelectedPolicy, showPolicies, showSelectedPolicy } from './policies.js';
 import { showRecent } from './recent.js';
 import { showTrails } from './trails.js';
 import { showWaits } from './waits.js';
@@ -155,7 +155,10 @@ async function onNavigation() {
 		view.querySelector('h1')?.focus({ preventScroll: true });
 		scrollTo(0, 0);
 	}
-	await refreshVisiblePolicy();
+	if (route().view !== 'policies') return;
+	clearSelectedPolicy();
+	await Promise.all([refresh('policies', showPolicies), refreshVisiblePolicy()]); // together, so that they agree
+	await refreshSummary();
 }
 
 byId('views').append(...tabs.values());

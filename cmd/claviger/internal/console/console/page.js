@@ -193,7 +193,8 @@ export const expandable = (key, summary, content) => withKey(key, el('details', 
  * @param {string} text
  */
 export function codeBlock(text) {
-	const code = el('code', '', text);
+	const words = text.split(/(\s+)/).map((piece) => piece.trim() ? el('span', '', piece) : piece); // so that no line breaks within a flag
+	const code = el('code', '', ...words);
 	const button = el('button', '', 'Copy');
 	button.addEventListener('click', () => {
 		navigator.clipboard.writeText(text).then(() => button.replaceChildren('Copied'), () => getSelection()?.selectAllChildren(code));

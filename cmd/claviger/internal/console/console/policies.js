@@ -69,10 +69,6 @@ import {
 
 /** The id of the policy that is shown if the address names none. It stays the same, so that the page never changes under its reader. */
 let defaultPolicy = '';
-let displayedPolicy = '';
-
-/** The item of the address to which the page has last scrolled. */
-let revealedItem = '';
 
 // The address of a policy is its id. It may go on with /build/ID or /proposal/HASH, which select a part of it.
 const selectedPolicy = () => route().item.split('/')[0] || defaultPolicy;
@@ -119,32 +115,26 @@ export async function showPolicies() {
 
 export async function showSelectedPolicy() {
 	const id = selectedPolicy();
-	const section = byId('policy');
-	if (id !== displayedPolicy) {
-		// The previous policy must not stay visible under the address of this one.
-		section.replaceChildren();
-		delete section.dataset['at'];
-	}
-	displayedPolicy = id;
 	if (!id) return;
-
 	/** @type {PolicyDetails | {policy: null}} */
 	const details = await fetchData(`/data/policies/${encodeURIComponent(id)}`);
 	if (id !== selectedPolicy()) return; // the user has selected another policy meanwhile
+
+	const section = byId('policy');
+	const isNewAddress = !section.hasChildNodes();
 	if (details.policy) showPolicy(details);
 	else updateSection('policy', el('p', 'card bad', 'The cluster has no policy with the id in this address.'));
-
-	const { item } = route();
-	if (item && item !== revealedItem) {
+	if (isNewAddress && route().item) {
 		section.focus();
 		section.querySelector('.selected')?.scrollIntoView();
 	}
-	revealedItem = item;
 }
 
-addEventListener('hashchange', () => {
-	revealedItem = '';
-});
+/** Removes the displayed policy, which must not stay visible under another address. */
+export function clearSelectedPolicy() {
+	byId('policy').replaceChildren();
+	delete byId('policy').dataset['at'];
+}
 
 /** Matches the name of a measurement and its value. */
 const measurementPattern = /\b([A-Z][A-Z0-9_]+|enclave) ([0-9a-f]{64,})\b/g;
@@ -241,7 +231,8 @@ function policyCard({ policy: { says, builds, constraint }, revoked }) {
 	});
 	const revokedItems = revoked.map(({ name, id }) => addressable(`build/${id}`,
 		el('li', '', el('span', 'bad', 'revoked '), el('strong', '', name ?? 'a build'), ', id ', shortID(id))));
-	return el('div', 'card', ...warningsIn(says), el('ul', '', ...items, ...revokedItems),
+	items.splice(builds.flatMap(({ entries }) => entries).length, 0, ...revokedItems);
+	return el('div', 'card', ...warningsIn(says), el('ul', '', ...items),
 		el('p', 'label', 'Constraint for requesting its keys'), codeBlock(constraint));
 }
 
