@@ -263,7 +263,7 @@ func checkConsolePage(ctx context.Context, t *testing.T, url, save string) error
 	for _, window := range []struct {
 		width, height int
 		scheme        string
-	}{{320, 640, "dark"}, {360, 740, "light"}, {1100, 1180, "light"}} {
+	}{{320, 640, "dark"}, {360, 740, "light"}, {1100, 920, "light"}} {
 		if err := b.SetScreen(window.width, window.height, window.scheme); err != nil {
 			return err
 		}
