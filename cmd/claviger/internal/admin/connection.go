@@ -44,6 +44,14 @@ func (r *Reader) shareConnection(ctx context.Context) (release func(), err error
 	}, nil
 }
 
+// OnOneConnection returns a reader with r's key and signatures, whose requests share a connection until release is called.
+// Other requests may use r meanwhile.
+func (r *Reader) OnOneConnection(ctx context.Context) (_ *Reader, release func(), err error) {
+	connected := &Reader{Streams: r.Streams, Cluster: r.Cluster, Key: r.Key, origin: r}
+	release, err = connected.shareConnection(ctx)
+	return connected, release, err
+}
+
 // withConnection calls use with a connection to the cluster, and with a context that ends after the cluster's timeout.
 func (r *Reader) withConnection(ctx context.Context, use func(context.Context, *connection) error) error {
 	if r.shared != nil {

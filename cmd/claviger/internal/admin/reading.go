@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ type Reader struct {
 	Key     string // the file of the user's SSH key
 
 	shared *connection // if set, all requests use it instead of attesting the cluster again
+	origin *Reader     // if set, it keeps the signatures
 
 	signing sync.Mutex        // guards signed, and ensures that the user gets only one prompt at a time
 	signed  map[string][]byte // cached signatures, by the text of the statement
@@ -58,22 +60,25 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 	if err != nil {
 		return "", nil, err
 	}
-	statement = string(text)
+	signature, err = cmp.Or(r.origin, r).signOnce(ctx, text)
+	return string(text), signature, err
+}
 
+func (r *Reader) signOnce(ctx context.Context, text []byte) ([]byte, error) {
 	r.signing.Lock()
 	defer r.signing.Unlock()
-	if cached := r.signed[statement]; cached != nil {
-		return statement, cached, nil
+	if cached := r.signed[string(text)]; cached != nil {
+		return cached, nil
 	}
-	signature, err = gate.SignRead(ctx, r.Streams, r.Key, text)
+	signature, err := gate.SignRead(ctx, r.Streams, r.Key, text)
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
 	if r.signed == nil {
 		r.signed = map[string][]byte{}
 	}
-	r.signed[statement] = signature
-	return statement, signature, nil
+	r.signed[string(text)] = signature
+	return signature, nil
 }
 
 // List returns the policies of a team.

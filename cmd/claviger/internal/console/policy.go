@@ -72,9 +72,14 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	reader, release, err := r.OnOneConnection(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 
 	out := policyView{Policy: life, Revoked: revokedBuilds(history), Plans: map[string]proposalPlan{}, Uses: []namedUse{}}
-	out.Inventory, err = r.Inventory(ctx, history.Policy)
+	out.Inventory, err = reader.Inventory(ctx, history.Policy)
 	if err != nil {
 		out.InventoryProblem = cli.Plain(err.Error())
 	} else {
@@ -82,13 +87,13 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 			out.Uses = append(out.Uses, namedUse{use, nameBuild(history, buildmatch.OfUsage(use.Build))})
 		}
 	}
-	out.Secrets, err = secretadmin.OverviewOfPolicy(ctx, &r.Reader, history.Policy)
+	out.Secrets, err = secretadmin.OverviewOfPolicy(ctx, reader, history.Policy)
 	if err != nil {
 		out.SecretsProblem = cli.Plain(err.Error())
 	}
 	for _, open := range life.Open {
 		if !open.Expired {
-			out.Plans[open.Statement] = r.planProposal(ctx, history, open.Statement)
+			out.Plans[open.Statement] = planProposal(ctx, reader, history, open.Statement)
 		}
 	}
 	return out, nil
@@ -114,7 +119,7 @@ func (r *consoleReader) readLife(ctx context.Context, id api.ID) (life *admin.Li
 	return life, history, nil
 }
 
-func (r *consoleReader) planProposal(ctx context.Context, history buildmatch.History, hash string) proposalPlan {
+func planProposal(ctx context.Context, r *admin.Reader, history buildmatch.History, hash string) proposalPlan {
 	plan, err := r.Review(ctx, history.Policy.ID.String(), hash)
 	if err != nil {
 		return proposalPlan{Problem: cli.Plain(err.Error())}

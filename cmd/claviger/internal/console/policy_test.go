@@ -180,3 +180,21 @@ func TestPlanNeitherSignsNorWritesAJournal(t *testing.T) {
 		}
 	})
 }
+
+// The page repeats this read, and each connection costs an attestation.
+func TestPlansShareAConnection(t *testing.T) {
+	withShop(t, func(s *shop) {
+		countDials := func() int64 {
+			before := s.network.dials.Load()
+			s.readPolicy()
+			return s.network.dials.Load() - before
+		}
+		s.submit([]string{entryText("old")}, governtest.New(1))
+		s.submit([]string{entryText("new")}, governtest.New(1))
+		withOne := countDials()
+		s.submit([]string{entryText("other")}, governtest.New(2))
+		if withTwo := countDials(); withTwo != withOne {
+			s.t.Errorf("%d connections with two proposals, want %d as with one", withTwo, withOne)
+		}
+	})
+}
