@@ -211,10 +211,10 @@ func describeLoss(d *govern.Document, w api.PolicyWitness) string {
 	return LossText(w)
 }
 
-// NameIn returns the name that a document has for a build, or "".
+// NameIn returns the name that a document has for a build, or "". An entry for a signer or a firmware names no build.
 func NameIn(d *govern.Document, b api.Build) string {
 	for _, entry := range d.Allow {
-		if entry.Name != "" && buildmatch.Compare(entry, buildmatch.OfUsage(b)).Verdict != buildmatch.Contradicts {
+		if entry.Name != "" && buildmatch.IdentifiesBuild(entry) && buildmatch.Compare(entry, buildmatch.OfUsage(b)).Verdict != buildmatch.Contradicts {
 			return entry.Name
 		}
 	}

@@ -79,3 +79,18 @@ func TestTrialSaysWhenItMayBeIncomplete(t *testing.T) {
 		}
 	}
 }
+
+// A record has no signer, so it contradicts no entry for one. That must not give the build such an entry's name.
+func TestBuildIsNotNamedAfterASigner(t *testing.T) {
+	t.Parallel()
+	listed, other := strings.Repeat("a1", 32), strings.Repeat("b2", 32)
+	d := &govern.Document{Allow: []govern.Alternative{
+		{Name: "vendor", SGX: &govern.SGX{Signer: strings.Repeat("c3", 32)}},
+		{Name: "orders-1", SGX: &govern.SGX{Enclave: listed}},
+	}}
+	for measurement, want := range map[string]string{listed: "orders-1", other: ""} {
+		if got := NameIn(d, api.Build{TEE: "sgx", Measurement: measurement}); got != want {
+			t.Errorf("the build %.8s has the name %q, want %q", measurement, got, want)
+		}
+	}
+}
