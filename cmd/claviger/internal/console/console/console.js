@@ -8,7 +8,7 @@ import { byId, ConsoleUnavailable, formatTimeOfDay, link, route, updateLinks } f
 import { clearSelectedPolicy, showPolicies, showSelectedPolicy } from './policies.js';
 import { showRecent } from './recent.js';
 import { showTrails } from './trails.js';
-import { showWaits } from './waits.js';
+import { showSummary, showWaits } from './waits.js';
 
 const viewTitles = new Map([
 	['overview', 'Overview'],
@@ -71,9 +71,10 @@ function isFresh(id) {
  * @param {() => Promise<void>} show
  */
 async function refresh(id, show) {
-	const staleTimer = id === 'cluster'
-		? setTimeout(() => markStale(id, '.'), clusterStaleAfterMs)
-		: setTimeout(() => markStale(id, ". The terminal of 'claviger console' may ask for your key."), staleAfterMs);
+	const staleTimer = setTimeout(() => {
+		markStale(id, id === 'cluster' ? '.' : ". The terminal of 'claviger console' may ask for your key.");
+		if (sectionsInSummary.includes(id)) showSummary(false);
+	}, id === 'cluster' ? clusterStaleAfterMs : staleAfterMs);
 
 	// If the command itself is unavailable, the banner at the top says so once, instead of each section.
 	let bannerText = '';
@@ -114,8 +115,8 @@ async function refreshSummary() {
  */
 async function keepRefreshing(id, show, intervalMs) {
 	await refresh(id, show);
+	setTimeout(() => void keepRefreshing(id, show, intervalMs), intervalMs); // first, because the summary's request may hang too
 	await refreshSummary();
-	setTimeout(() => void keepRefreshing(id, show, intervalMs), intervalMs);
 }
 
 /** Refreshes the selected policy, but only while it is visible, because reading it sends a request to every node. */

@@ -47,13 +47,26 @@ function summarize(waits, isUpToDate) {
 	if (risks) counts.push(formatCount(risks, 'risk', 'risks'));
 	if (weaknesses) counts.push(formatCount(weaknesses, 'weakness', 'weaknesses'));
 	if (approvals) counts.push(formatCount(approvals, 'open approval', 'open approvals'));
-	const text = `${counts.join(', ')}.`;
+	const text = counts.length ? `${counts.join(', ')}.` : '';
 
 	if (faults) return { text, className: 'bad' };
-	if (risks || weaknesses) return { text, className: 'care' };
-	if (approvals) return { text, className: '' };
-	if (!isUpToDate) return { text: 'Loading…', className: '' };
-	return { text: 'Healthy. No pending actions.', className: 'good' };
+	const className = risks || weaknesses ? 'care' : '';
+	if (!isUpToDate) return { text: `${text} Waiting for an answer…`.trim(), className }; // an unanswered request may hide a fault
+	return text ? { text, className } : { text: 'Healthy. No pending actions.', className: 'good' };
+}
+
+/** @type {Wait[]} */
+let latestWaits = [];
+
+/**
+ * Shows the summary of the latest answer. It sends no request, so it also works while the command hangs.
+ * @param {boolean} isUpToDate
+ */
+export function showSummary(isUpToDate) {
+	const { text, className } = summarize(latestWaits, isUpToDate);
+	const summary = byId('summary');
+	if (summary.textContent !== text) summary.textContent = text; // a screen reader announces every assignment
+	summary.className = className;
 }
 
 /** @param {boolean} isUpToDate Whether the sections on which the summary depends all have current data. */
@@ -62,10 +75,8 @@ export async function showWaits(isUpToDate) {
 	const { waits, weaknesses, simulated } = await fetchData('/data/waits');
 	byId('simulated').hidden = !simulated;
 
-	const { text, className } = summarize([...waits, ...weaknesses], isUpToDate);
-	const summary = byId('summary');
-	if (summary.textContent !== text) summary.textContent = text; // a screen reader announces every assignment
-	summary.className = className;
+	latestWaits = [...waits, ...weaknesses];
+	showSummary(isUpToDate);
 	updateSection('waits', ...waits.map(waitCard));
 	updateSection('weaknesses', weaknesses.length ? el('h2', '', 'Weaknesses') : '', ...weaknesses.map(waitCard));
 }
