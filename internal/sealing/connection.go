@@ -67,7 +67,7 @@ func (c *Connection) Keys(name string) (_ *Keys, err error) {
 	}
 	k := &Keys{
 		name: name, conn: c, policyKeys: c.PolicyKeys,
-		positions: &positions{}, updates: &keyedlock.Set[string]{},
+		positions: &positions{}, updates: &keyedlock.Set[string]{}, public: &publicKeys{},
 	}
 	k.ring, err = blobs.New(blobs.Config{
 		Cluster:    c.Cluster,

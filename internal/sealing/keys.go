@@ -26,7 +26,7 @@ type Keys struct {
 	ring       *blobs.Ring
 	positions  *positions
 	updates    *keyedlock.Set[string] // of states
-	public     publicKeys
+	public     *publicKeys
 	closed     atomic.Bool
 	ownsConn   bool // Close also closes the place and the client
 }
