@@ -39,8 +39,7 @@ func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 	open, leftOut := withOpenChanges(policies)
 	changes, changesErr := r.readChanges(req.Context(), open)
 	weak, weakErr := r.readWeakPolicies(req.Context(), policies)
-	err := cmp.Or(changesErr, weakErr)
-	if err != nil {
+	if err := cmp.Or(changesErr, weakErr); err != nil {
 		unread = cli.Plain(err.Error())
 	}
 	if req.Context().Err() == nil {
@@ -51,7 +50,7 @@ func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
 			s.unreadReason = cmp.Or(unread, leftOut)
 		})
 	}
-	return map[string]any{"teams": teams}, err
+	return map[string]any{"teams": teams}, changesErr // the list does not show weaknesses
 }
 
 // readAcrossRestore repeats a read whose signed request has waited through a restore, and so was for the previous epoch.
