@@ -96,7 +96,8 @@ func (c *checker) checkRelease(release string, newest bool) {
 	item("signed attestation result, with the cluster file", func() []string { return one(c.onCopy(filepath.Join(dir, "attest"), (*site).verifyToken)) })
 	item("collateral", func() []string { return one(c.onCopy(filepath.Join(dir, "collateral"), (*site).verifyCollateral)) })
 	if stored("evidence") {
-		item("evidence of AMD's machines and from Azure", func() []string { return one(c.onCopy(filepath.Join(dir, "evidence"), (*site).verifyEvidence)) })
+		verify := func(s *site) error { return s.verifyEvidence(filepath.Base(dir) == releaseWithOverdueFirmware) }
+		item("evidence of AMD's machines and from Azure", func() []string { return one(c.onCopy(filepath.Join(dir, "evidence"), verify)) })
 	}
 	item("configuration of a new cluster", func() []string { return one(c.onCopy(filepath.Join(dir, "bolt"), (*site).foundAgain)) })
 	if stored(operatorFolder) {
