@@ -11,7 +11,7 @@ import (
 // neither firmware nor constraints, so no command can list the workloads.
 const WhatTheChecksNeed = `These get no keys without a line under exceptions in cluster.yaml:
 - Machines whose firmware has been outdated for over a year. Workloads of 0.14.0 do not log it, but 'claviger here' there says whether
-  it is OutOfDate, and 'claviger quote verify' prints its TCB date. Update them, or write, for example:
+  it is overdue, and prints its date. Update them, or write, for example:
     firmware: {workloads: {tdx: 2025-05-14}}
 - Workloads without a policy on TDX, SEV-SNP or Azure whose constraint is weak. Apps log it as policy= when they are ready, function hosts
   as constraint=, and 'claviger run' warns of it. Create a policy that allows the build, and write:

@@ -24,6 +24,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/tsm"
 	"github.com/claviger/claviger/kds/govern"
@@ -57,8 +58,9 @@ type findings struct {
 
 	NoNodes bool `json:"no_nodes,omitempty"` // key nodes cannot run here: a provider's key (VLEK) signs the evidence, or this is a Nitro Enclave
 
-	tee attest.TEE
-	vm  bool // the constraint pins VM firmware, which the provider may update
+	tee      attest.TEE
+	firmware nodepolicy.Firmware
+	vm       bool // the constraint pins VM firmware, which the provider may update
 }
 
 // broadConstraint is a constraint that accepts more than the running code, for use in a policy or in the node policy.
@@ -384,6 +386,7 @@ func (v *findings) verifyEvidence(ctx context.Context, q *attest.Quote, quote []
 	v.MachineID = fmt.Sprintf("%x", claims.Platform.ID())
 	v.TCB = claims.TCB.Status
 	v.Advisories = claims.TCB.Advisories
+	v.firmware = nodepolicy.FirmwareOf(&claims)
 	if claims.Debug {
 		return errors.New("the machine is in debug mode, where its host can read its memory: restart it without debug mode")
 	}
@@ -416,6 +419,9 @@ func (v *findings) printText(w io.Writer) {
 		table.Add("verified", "yes; but its firmware is %s: %s", v.TCB, strings.Join(v.Advisories, " "))
 	default:
 		table.Add("verified", "NO: %s", v.Problem)
+	}
+	if v.Verified && v.firmware.Overdue {
+		table.Add("overdue", "the cluster refuses this firmware, unless an exception accepts %s: %s", v.firmware.Processor, v.firmware.Date)
 	}
 	if v.Milan {
 		table.Add("processor", "%s", admin.NotOnMilan)

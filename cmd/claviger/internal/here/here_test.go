@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -70,6 +71,29 @@ func TestSimulatedEvidenceIsVerifiedAtTheWorldsDate(t *testing.T) {
 		args := []string{"--sim", file, "--machine", "m", "--image", "app", "--kind", kind}
 		if code := cli.Run(t.Context(), Command(s), s, args); code != cli.ExitDone {
 			t.Errorf("%s: exit code %d: %s", kind, code, out.String())
+		}
+	}
+}
+
+// Before an upgrade from 0.14.0, only this command tells the operators which date an exception needs.
+func TestOverdueFirmwareIsShownWithItsDate(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "world.json")
+	if _, err := sim.CreateWorld(file); err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []string{"sgx", "tdx", "snp"} {
+		row := regexp.MustCompile(`(?m)^overdue .* ` + kind + `: \d{4}-\d\d-\d\d$`)
+		for _, isOutdated := range []bool{false, true} {
+			var out bytes.Buffer
+			s := &cli.Streams{Out: &out, Err: &out}
+			args := []string{"--sim", file, "--machine", "m", "--image", "app", "--kind", kind, fmt.Sprint("--out-of-date-tcb=", isOutdated)}
+			if code := cli.Run(t.Context(), Command(s), s, args); code != cli.ExitDone {
+				t.Fatalf("%s: exit code %d: %s", kind, code, out.String())
+			}
+			if row.Match(out.Bytes()) != isOutdated {
+				t.Errorf("%s: want the row overdue: %t, got:\n%s", kind, isOutdated, out.String())
+			}
 		}
 	}
 }
