@@ -133,7 +133,8 @@ func playOutdatedCheckout(s *revokedSite) {
 	s.mustRun(signedApply)
 	switch s.name {
 	case policySite:
-		preview += s.previewAndSign("policy propose @first.yaml", byOtherApprovers)
+		s.wantOutput(1, "add --bring-back", "policy propose @first.yaml"+byOtherApprovers)
+		preview += s.previewAndSign("policy propose @first.yaml --bring-back", byOtherApprovers)
 		s.runUnlessRefused("secret approve @first-request.json --send", "make a new request")
 	case clusterSite:
 		preview += s.previewAndSign(firstTeam, byOperators)

@@ -34,8 +34,8 @@ func policyApplyCommand(s *cli.Streams) *cobra.Command {
 difference. Every approver runs the same command in their own checkout, and their signatures add up.
 
 It refuses a file that would restore a removed build, approver or writer, as an outdated checkout does. To restore one on
-purpose, use 'claviger policy propose'. A policy without a file stays as it is. If a file equals the policy again, the
-command withdraws a grant that only this key has proposed with it.
+purpose, use 'claviger policy propose --bring-back'. A policy without a file stays as it is. If a file equals the policy
+again, the command withdraws a grant that only this key has proposed with it.
 
 While a policy awaits its repair after a recovery, its file is refused. --dry-run then shows the differences, which may be lost changes.
 

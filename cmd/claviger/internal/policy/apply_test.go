@@ -66,6 +66,7 @@ func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
 				s.writeFile("later.yaml", c.later)
 				s.expectExit(0, "policy propose later.yaml"+bothKeys)
 				s.expectExit(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+				s.expectExit(1, "policy propose policies/shop.yaml --json"+bothKeys, `"reason":"outdated"`, c.want)
 
 				withNextBuild := strings.NewReplacer("allow:\n", "allow:\n  - sgx: {enclave: "+strings.TrimPrefix(buildOf("next"), "C:")+"}\n")
 				s.writeFile("policies/shop.yaml", withNextBuild.Replace(c.earlier))

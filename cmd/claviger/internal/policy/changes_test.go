@@ -27,6 +27,24 @@ func TestChangeThatIsAlreadyInForceSucceeds(t *testing.T) {
 	})
 }
 
+func TestProposeSignsAnOutdatedFileOnlyOnRequest(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.writeFile("outdated.yaml", policyText("shop", "old", "new", "next"))
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		const propose = "policy propose outdated.yaml"
+		s.expectExit(0, propose, "REVOKED build", "Nothing was signed")
+		s.expectExit(0, propose+" --dry-run"+bothKeys, "REVOKED build", "Nothing was signed")
+		s.expectExit(1, propose+" --json"+bothKeys, `"reason":"outdated"`, "REVOKED build", "add --bring-back")
+		s.expectExit(0, propose+" --bring-back --key alice", "REVOKED build", "still needed: 1")
+		s.expectExit(1, propose+" --key bob", "add --bring-back")
+		if s.obtainKey("old") == nil {
+			s.t.Error("the revoked build has obtained a key")
+		}
+		s.expectExit(0, propose+" --bring-back --key bob", "has been applied")
+		s.failOnError(s.obtainKey("old"))
+	})
+}
+
 func TestConfirmingAgainSignsNothing(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		const confirm = "policy registers acme/shop --confirm --json" + bothKeys

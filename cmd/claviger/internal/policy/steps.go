@@ -17,13 +17,13 @@ import (
 
 func policyProposeCommand(s *cli.Streams) *cobra.Command {
 	var f approval.StepFlags
-	var fresh, lost bool
+	var fresh, lost, bringBack bool
 	var id string
 	cmd := &cobra.Command{
 		Use: "propose FILE", Short: "Create a policy or propose a change to it",
 		Long: `Compares a policy file with the cluster's policy of the same name, and describes the changes. Creating a policy requires
 the signature of one team member (see 'claviger cluster team'). Changing it requires the current policy's threshold of
-approvers.` + approval.HowToApprove,
+approvers. A file that restores something that was removed, such as a revoked build, is signed only with --bring-back.` + approval.HowToApprove,
 		Example: `  claviger policy propose orders.yaml --cluster cluster.json
   claviger policy propose orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
@@ -48,11 +48,15 @@ approvers.` + approval.HowToApprove,
 				}
 				return f.Run(cmd.Context(), admin.Recreate(d, former))
 			}
-			return f.Run(cmd.Context(), admin.Propose(d, id))
+			if bringBack {
+				return f.Run(cmd.Context(), admin.Propose(d, id))
+			}
+			return f.Run(cmd.Context(), admin.WithoutReturns(admin.Propose(d, id)))
 		},
 	}
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&id, "id", "", "`id` of the lost policy, or of the policy to change if another took its name after a recovery")
+	cmd.Flags().BoolVar(&bringBack, "bring-back", false, "sign although the file restores a build, approver, writer or setting that was removed")
 	cmd.Flags().BoolVar(&fresh, "new", false,
 		"declare that the policy never existed before: it gets a fresh id. This is the default after a recovery that lost entries")
 	cmd.Flags().BoolVar(&lost, "lost", false,

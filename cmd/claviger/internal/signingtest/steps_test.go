@@ -173,7 +173,7 @@ func (w *world) submitFile(s step) {
 		return
 	}
 	request := map[string]any{"document": d, "after": lastOf(w.model.history).hash}
-	w.signInTurn(s, request, "policy", "propose", w.model.policyFile())
+	w.signInTurn(s, request, "policy", "propose", w.model.policyFile(), "--bring-back")
 }
 
 func (w *world) answerProposal(s step) {
