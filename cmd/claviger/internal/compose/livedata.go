@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -51,12 +52,13 @@ func isInGitCheckout(dir string) bool {
 	return parent != dir && isInGitCheckout(parent)
 }
 
+// findFileUnknownToGit asks the project's repository, and not one within the source, because some services keep their data in Git.
 func (c *copies) findFileUnknownToGit(t *tree) (string, error) {
-	tracked, err := c.listGitFiles("--cached", t.source)
+	tracked, err := listGitFiles(c.dir, t.source, "--cached")
 	if err != nil {
 		return "", err
 	}
-	modified, err := c.listGitFiles("--modified", t.source) // a project may track an empty database, which the service then fills
+	modified, err := listGitFiles(c.dir, t.source, "--modified") // a project may track an empty database, which the service then fills
 	if err != nil {
 		return "", err
 	}
@@ -71,10 +73,11 @@ func (c *copies) findFileUnknownToGit(t *tree) (string, error) {
 	return "", nil
 }
 
-// listGitFiles asks the project's repository, and not one within the source, because some services keep their data in Git.
-func (c *copies) listGitFiles(selection, source string) (map[string]bool, error) {
-	git := exec.Command("git", "--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "-v", selection, "--", source)
-	git.Dir = c.dir
+// listGitFiles returns the selected files of a source, relative to dir, and for each whether Git sees its changes.
+func listGitFiles(dir, source string, selection ...string) (map[string]bool, error) {
+	command := []string{"--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "-v"}
+	git := exec.Command("git", slices.Concat(command, selection, []string{"--", source})...)
+	git.Dir = dir
 	var complaint strings.Builder
 	git.Stderr = &complaint
 	out, err := git.Output()
@@ -84,8 +87,9 @@ func (c *copies) listGitFiles(selection, source string) (map[string]bool, error)
 	files := map[string]bool{}
 	for line := range strings.SplitSeq(string(out), "\x00") {
 		// H is cached, and C is changed. Other tags mark files whose changes Git does not see, such as with --assume-unchanged.
-		tag, file, _ := strings.Cut(line, " ")
-		files[file] = tag == "H" || tag == "C"
+		if tag, file, found := strings.Cut(line, " "); found {
+			files[file] = tag == "H" || tag == "C"
+		}
 	}
 	return files, nil
 }

@@ -178,6 +178,7 @@ func (p *Project) addCopy(s *service, source, target, where string) *tree {
 		p.report.warn(where, "the copy of %s leaves out %s", source, name)
 	}
 	copied.where = where
+	p.checkForIgnoredFiles(copied, source, where)
 	if path.IsAbs(source) {
 		p.report.warn(where, "%s exists only in this checkout; write ./%s, so that others can reproduce the image", source, p.relativeSource(source))
 	}

@@ -75,7 +75,8 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 		fields[name] = "CANARY-" + name
 		dotenv += name + "=" + fields[name] + "\n"
 	}
-	private := strings.Fields("conf/variables conf/debug conf/password conf/unused conf/.env.bak prod.env .git/config claviger-dev/key out-dev/data.raw")
+	private := strings.Fields("conf/variables conf/debug conf/password conf/unused conf/.env.bak prod.env .git/notes claviger-dev/key out-dev/data.raw")
+	f.runGit(".", "init")
 	for _, name := range private {
 		f.writeFile(name, "IN_FILE=CANARY-file")
 	}
