@@ -36,6 +36,8 @@ type publisher struct {
 	secretFiles  []string // NAME=FILE
 	confirmed    bool
 
+	replaceSecrets bool // also those that were stored elsewhere
+
 	signer  govern.Key // the public half of --key
 	session *admin.Session
 	reader  *admin.Reader
@@ -80,6 +82,7 @@ Exit codes: 0 if the image can start, 4 if others must sign first, 1 if a step f
 	flags.StringVar(&p.name, "name", "", "`name` of the image in the policy, such as notes-1.4.2; derived if the policy has names")
 	flags.StringVar(&p.envFile, "env-file", "", "`file` with the production values of all secret variables, as lines NAME=value")
 	flags.StringArrayVar(&p.secretFiles, "secret", nil, "`NAME=FILE`: store this file as the secret NAME; may be repeated")
+	flags.BoolVar(&p.replaceSecrets, "replace-secrets", false, "let the given files replace secrets that were stored elsewhere, and may be newer")
 	flags.BoolVar(&p.confirmed, "yes", false, "sign without asking")
 	return cmd
 }

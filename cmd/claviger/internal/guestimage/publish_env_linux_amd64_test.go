@@ -1,8 +1,6 @@
 package guestimage
 
 import (
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -37,14 +35,26 @@ func TestPublishNoticesThatItsFileIsBehindTheSecret(t *testing.T) {
 	s.runAndExpect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
 	s.writeProject("2", "'TOKEN=${TOKEN}'")
 	clitest.Write(t, "production.env", "PASSWORD=production\nTOKEN=a\n")
-	code, output := s.publishAnyway()
-	record := regexp.MustCompile(`(?s)could undo version 2.*delete the record (\S+),.*published: PASSWORD`).FindStringSubmatch(output)
-	if code != 1 || record == nil {
-		t.Fatalf("publish exited with %d, want a refusal to undo version 2:\n%s", code, output)
-	}
+	const publish = publishUpdate + " --yes --env-file production.env"
+	s.expectNoChange(1, publish, `(?s)could undo version 2.*add --replace-secrets`)
 	s.expectBuilds(1)
-	if err := os.Remove(record[1]); err != nil {
-		t.Fatalf("follow the advice: %v", err)
-	}
-	s.runAndExpect(0, publishUpdate+" --yes --env-file production.env", "stored elsewhere")
+	s.runAndExpect(0, publish+" --replace-secrets", "stored elsewhere")
+}
+
+// A CI job starts with an empty cache, and still has the files from before the passwords were replaced.
+func TestPublishWithoutItsRecordReplacesNoSecret(t *testing.T) {
+	s := newPublishSite(t)
+	clitest.Write(t, "token.txt", "leaked")
+	s.runAndExpect(0, publishFirst+" --secret token=token.txt", isPublished)
+	clitest.Write(t, "new.env", "PASSWORD=replaced")
+	clitest.Write(t, "new.txt", "replaced")
+	s.runAndExpect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
+	s.runAndExpect(0, "secret put acme/notes/token --file new.txt --key alice", "is stored")
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+
+	const job = publishUpdate + " --yes"
+	s.expectNoChange(1, job+" --env-file production.env", "could undo version 2 of the secret acme/notes/env")
+	s.expectNoChange(1, job+" --secret token=token.txt", "could undo version 2 of the secret acme/notes/token")
+	s.expectNoChange(0, job, isPublished)
+	s.runAndExpect(0, job+" --secret token=new.txt --replace-secrets", "REPLACES all of version 2")
 }

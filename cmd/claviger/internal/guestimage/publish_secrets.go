@@ -152,9 +152,9 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 		if stored[name].Deleted {
 			return fmt.Errorf("the secret %s/%s has been DELETED, so it was not stored again.\nTo store a new value on purpose, use 'claviger secret put'", p.policy, name)
 		}
-	}
-	if err := p.checkFileIsCurrent(stored[container.VariablesSecret]); err != nil {
-		return err
+		if err := p.checkFileIsCurrent(p.values[name], stored[name]); err != nil {
+			return err
+		}
 	}
 	for _, needed := range p.neededSecrets() {
 		if needed.Name == container.VariablesSecret {
@@ -168,11 +168,10 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 	return nil
 }
 
-// checkFileIsCurrent refuses an edited --env-file if the secret has changed too. The file's other lines could bring
-// back a password that somebody has replaced.
-func (p *publisher) checkFileIsCurrent(s storedSecret) error {
-	v := p.values[container.VariablesSecret]
-	if v == nil || s.receipt.Version == 0 || s.isAsPublished() {
+// checkFileIsCurrent refuses a file that would replace a version which this user has not published from this machine. The file
+// could bring back a password that somebody has replaced.
+func (p *publisher) checkFileIsCurrent(v *secretValue, s storedSecret) error {
+	if p.replaceSecrets || !s.isPresent() || s.isAsPublished() {
 		return nil
 	}
 	hash, err := v.receiptHash(s.policyID, s.Name)
@@ -182,16 +181,9 @@ func (p *publisher) checkFileIsCurrent(s storedSecret) error {
 	if bytes.Equal(hash, s.receipt.Hash) { // it is not stored again
 		return nil
 	}
-	file, err := receiptFile(s.policyID, s.Name)
-	if err != nil {
-		return err
-	}
-	// Without the receipt, the next run cannot warn of dropped variables.
-	return fmt.Errorf("%s could undo version %d of the secret %s/%s, which was stored since you published version %d.\n"+
-		"To keep that version, leave out --env-file. To replace it, bring ALL values in your file up to date, "+
-		"delete the record %s, and repeat the command.\n"+
-		"The running guest may still need each variable that you published: %s",
-		v.file, s.Version, p.policy, s.Name, s.receipt.Version, file, strings.Join(s.receipt.Variables, ", "))
+	return fmt.Errorf("%s could undo version %d of the secret %s/%s, because this machine has no record that you published that version.\n"+
+		"To keep it, leave this file out of the command. To replace it, bring ALL values in the file up to date, and add --replace-secrets",
+		v.file, s.Version, p.policy, s.Name)
 }
 
 func (v *secretValue) receiptHash(policyID, name string) ([]byte, error) {
@@ -330,7 +322,7 @@ func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old 
 		p.warn(v.file + ": " + warning.Text)
 	}
 	if err := p.recordPublished(ctx, policyID, name, version, hash); err != nil {
-		p.warn("the next run will store this secret again: " + err.Error())
+		p.warn("the next run will not know that you have stored this secret: " + err.Error())
 	}
 	return nil
 }
