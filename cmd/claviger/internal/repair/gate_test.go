@@ -163,7 +163,7 @@ func TestOneKeyCannotBanABuild(t *testing.T) {
 		s.mustRun(line)
 		// The same records would remain of a real revocation whose last signer has lost the journal.
 		s.expectExit(1, s.applyCommand(twoOfThree("new", "next"))+bothKeys, "policy propose")
-		s.proposeAndApprove(s.proposeCommand(twoOfThree("new", "next")))
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("new", "next")) + " --bring-back")
 		s.mustRun(s.applyCommand(twoOfThree("new", "next", "later")) + bothKeys)
 	})
 }

@@ -115,7 +115,7 @@ func TestKeptRemovalSparesOtherFirmware(t *testing.T) {
 		s.proposeAndApprove(on("f1", "f2"))
 		s.proposeAndApprove(on("f2"))
 		s.proposeAndApprove(on())
-		s.loseChanges(func() { s.proposeAndApprove(on("f2")) })
+		s.loseChanges(func() { s.proposeAndApprove(on("f2") + " --bring-back") })
 		if r := s.runRepair("acme/shop" + bothKeys); len(r.Tasks) > 0 {
 			t.Errorf("a deliberate return is not repeated: %v", r.Tasks)
 		}
@@ -208,7 +208,7 @@ func TestReturnIsNotCalledAnUnfinishedRevocation(t *testing.T) {
 			s.proposeAndApprove(s.allowCommand("new"))
 		})
 		s.reopenUnfinished()
-		out := s.mustRun(s.allowCommand("old", "new")+" --key bob --json", "REVOKED build")
+		out := s.mustRun(s.allowCommand("old", "new")+" --bring-back --key bob --json", "REVOKED build")
 		if strings.Contains(out, "NOT in force") {
 			t.Errorf("the policy lacks the build, but a warning says that it has it:\n%s", out)
 		}

@@ -107,7 +107,7 @@ func TestJournalAheadBlocksNoRevocation(t *testing.T) {
 		if s.requestKey("a", 2) != "" || s.requestKey("b", 2) != "" || s.requestKey("c", 2) == "" || s.readPolicy().Disabled != 1 {
 			s.t.Error("want both revocations and the disable in force")
 		}
-		s.proposeAndApprove(s.allowCommand("a", "c"))
+		s.proposeAndApprove(s.allowCommand("a", "c") + " --bring-back")
 		if r := s.runRepair("acme/shop" + bothKeys); len(r.Steps) > 0 {
 			s.t.Errorf("the repair undoes a later decision: %+v", r)
 		}
