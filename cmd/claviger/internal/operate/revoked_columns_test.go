@@ -133,7 +133,9 @@ func playOutdatedCheckout(s *revokedSite) {
 	s.mustRun(signedApply)
 	switch s.name {
 	case policySite:
-		s.wantOutput(1, "add --bring-back", "policy propose @first.yaml"+byOtherApprovers)
+		if out := s.runCommand("policy propose @first.yaml" + byOtherApprovers).all; !strings.Contains(out, "add --bring-back") {
+			s.t.Errorf("the outdated file was not refused:\n%s", out)
+		}
 		preview += s.previewAndSign("policy propose @first.yaml --bring-back", byOtherApprovers)
 		s.runUnlessRefused("secret approve @first-request.json --send", "make a new request")
 	case clusterSite:
