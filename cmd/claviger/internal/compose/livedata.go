@@ -2,13 +2,9 @@ package compose
 
 import (
 	"bytes"
-	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"unicode/utf8"
 )
 
@@ -44,14 +40,6 @@ func (t *tree) regularFiles() []string {
 	return files
 }
 
-func isInGitCheckout(dir string) bool {
-	if _, err := os.Lstat(filepath.Join(dir, ".git")); err == nil {
-		return true
-	}
-	parent := filepath.Dir(dir)
-	return parent != dir && isInGitCheckout(parent)
-}
-
 // findFileUnknownToGit asks the project's repository, and not one within the source, because some services keep their data in Git.
 func (c *copies) findFileUnknownToGit(t *tree) (string, error) {
 	tracked, err := listGitFiles(c.dir, t.source, "--cached")
@@ -71,27 +59,6 @@ func (c *copies) findFileUnknownToGit(t *tree) (string, error) {
 		}
 	}
 	return "", nil
-}
-
-// listGitFiles returns the selected files of a source, relative to dir, and for each whether Git sees its changes.
-func listGitFiles(dir, source string, selection ...string) (map[string]bool, error) {
-	command := []string{"--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "-v"}
-	git := exec.Command("git", slices.Concat(command, selection, []string{"--", source})...)
-	git.Dir = dir
-	var complaint strings.Builder
-	git.Stderr = &complaint
-	out, err := git.Output()
-	if err != nil {
-		return nil, fmt.Errorf("git ls-files: %w %.200s", err, complaint.String())
-	}
-	files := map[string]bool{}
-	for line := range strings.SplitSeq(string(out), "\x00") {
-		// H is cached, and C is changed. Other tags mark files whose changes Git does not see, such as with --assume-unchanged.
-		if tag, file, found := strings.Cut(line, " "); found {
-			files[file] = tag == "H" || tag == "C"
-		}
-	}
-	return files, nil
 }
 
 // isBinaryFile reports whether the start of a file has a zero byte, or is not UTF-8.
