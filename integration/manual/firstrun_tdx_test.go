@@ -184,6 +184,7 @@ func newTDXUser(t *testing.T) *userShell {
 	u.env = []string{"PATH=" + path, "HOME=" + u.dir, "CLAVIGER_SIM=" + filepath.Join(u.dir, "sim/world.json")}
 	checkout := harness.Checkout()
 	u.runUncounted("claviger sim init sim && mkdir -p bin builder deploy examples dist/image")
+	u.runUncounted(fmt.Sprintf("git init -q && cp %q/.gitignore .", checkout)) // which ignores dist, where the guides work
 	u.runUncounted(fmt.Sprintf("cp -r %q/deploy/tdx deploy && cp -r %[1]q/examples/compose examples", checkout))
 	u.runUncounted(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", imagetest.ServeEmptyImage(t)))
 	writeTDXStandIns(u)
