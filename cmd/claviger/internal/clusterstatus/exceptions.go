@@ -116,7 +116,7 @@ func IsNamed(c api.WeakConstraint, e *api.Exceptions) bool {
 // AwaitsChecks reports whether an upgrade has reached the level of the checks, but the operators have not turned them on.
 func (c *View) AwaitsChecks() bool { return c.Exceptions != nil && c.Exceptions.InForce == nil }
 
-// WriteExceptions prints the exceptions in force, and the recent refusals that a line in cluster.yaml would end.
+// WriteExceptions prints the exceptions in force, and the recent requests that they do not cover.
 func WriteExceptions(table cli.Rows, r *api.ExceptionsReport) {
 	if r.InForce == nil {
 		table.Add("exceptions", "THE UPGRADE IS NOT COMPLETE: outdated firmware and weak constraints still get keys")
@@ -139,15 +139,19 @@ func WriteExceptions(table cli.Rows, r *api.ExceptionsReport) {
 		}
 	}
 	if len(lines) > 0 {
-		table.List("no exception", append(lines, strangersAppear))
+		table.List("no exception", append(lines, linesLinger, strangersAppear))
 	}
 	if r.Others > 0 {
 		table.Add("overdue", "%s", DescribeOthers(r))
 	}
 }
 
+const linesLinger = "A request stays listed for up to 30 days. A machine that was updated since, or a revoked build, needs no line. " +
+	"Others need theirs for their next key"
+
 const strangersAppear = "A stranger's machine can appear here. Compare its id with your inventory before you add a line, and prefer an update"
 
+// outcomeOf predicts nothing for a workload, because a node knows only the last request that it has answered itself.
 func outcomeOf(isRefused, isNode bool) string {
 	switch {
 	case isRefused:
@@ -155,5 +159,5 @@ func outcomeOf(isRefused, isNode bool) string {
 	case isNode:
 		return "cannot be replaced or restored: "
 	}
-	return "will be refused: "
+	return "was served: "
 }

@@ -122,9 +122,9 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 	if r.Keys == 0 {
 		table.Add("firmware", "an update affects none of the keys released since %s", since)
 	} else {
-		table.Add("firmware", "AN UPDATE DESTROYS KEYS: at least %d are bound to constraints that pin a VM's firmware. Migrate their data to a policy now",
-			r.Keys)
-		table.Add("", "a key that protects no data needs no action, and leaves this count 30 days after its last release")
+		table.Add("firmware", "AN UPDATE CAN DESTROY KEYS: at least %d were released in the last 30 days under constraints that pin "+
+			"a VM's firmware. Migrate their data to a policy now", r.Keys)
+		table.Add("", "a key that was handed over, or protects no data, needs no action, and leaves this count 30 days after its last release")
 	}
 	for _, line := range r.Lost {
 		table.Add("", "  %s", line)

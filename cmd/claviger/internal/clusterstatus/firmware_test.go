@@ -20,7 +20,7 @@ func TestFirmwareRiskReportsIncompleteCounts(t *testing.T) {
 		"releases by a are not counted": {older, {Slot: "b", firmware: api.FirmwareReport{Since: since}}},
 		"ARE NOT COUNTED":               {{firmware: api.FirmwareReport{Since: since, Incomplete: true}}, {firmware: api.FirmwareReport{Since: since}}},
 		"released since 2027-02-14":     {{firmware: api.FirmwareReport{Since: since.AddDate(0, 0, 1)}}, {firmware: api.FirmwareReport{Since: since}}},
-		"DESTROYS KEYS: at least 3 ":    {{firmware: api.FirmwareReport{Since: since, Keys: 3}}, {firmware: api.FirmwareReport{Since: since, Keys: 2}}},
+		"DESTROY KEYS: at least 3 ":     {{firmware: api.FirmwareReport{Since: since, Keys: 3}}, {firmware: api.FirmwareReport{Since: since, Keys: 2}}},
 	} {
 		var text strings.Builder
 		r := firmwareRiskOf(health)

@@ -16,7 +16,7 @@ func exceptionFindings(c *clusterstatus.View) (all []finding) {
 		all = append(all, finding{
 			Grade:   gradeHarms,
 			What:    "The upgrade is not complete, so outdated firmware and weak constraints still get keys.",
-			Do:      "Write the section exceptions in cluster.yaml, and have the operators sign it; see docs/how-to/upgrading.md.",
+			Do:      "Write the section exceptions in cluster.yaml, and have the operators sign it; see UPGRADING.md.",
 			Command: statusCommand,
 		})
 	}
@@ -35,9 +35,10 @@ func exceptionFindings(c *clusterstatus.View) (all []finding) {
 	}
 	if len(lacking) > 0 {
 		all = append(all, finding{
-			Grade:   gradeHarms,
-			What:    "Machines with overdue firmware or weak constraints are refused, or will be.",
-			Why:     "A stranger's machine can appear here, so compare the ids with your inventory.",
+			Grade: gradeHarms,
+			What:  "Machines with overdue firmware or weak constraints have asked for keys, and have no exception.",
+			Why: "A stranger's machine can appear here, so compare the ids with your inventory. " +
+				"A request stays listed for up to 30 days, also after an update or a revocation.",
 			For:     lacking,
 			Do:      "Update the firmware or the workload. If that must wait, this prints the exception to add:",
 			Command: statusCommand,

@@ -13,9 +13,10 @@ func firmwareFindings(r *clusterstatus.FirmwareRisk) []finding {
 		return nil
 	}
 	f := finding{
-		Grade:   gradeHarms,
-		What:    fmt.Sprintf("A firmware update would permanently destroy at least %s.", countOf(r.Keys, "key", "keys")),
-		Why:     "The constraints of these keys pin a VM's firmware, which the provider can replace at any boot.",
+		Grade: gradeHarms,
+		What:  fmt.Sprintf("A firmware update could permanently destroy at least %s.", countOf(r.Keys, "key", "keys")),
+		Why: "The constraints of these keys pin a VM's firmware, which the provider can replace at any boot. " +
+			"A key that was handed over needs no action, and leaves this count 30 days after its last release.",
 		Do:      "Migrate the data to a policy while the old firmware is still running. The Cluster view lists the keys, and so does:",
 		Command: "claviger cluster status --key OPERATOR_KEY",
 	}
