@@ -14,7 +14,7 @@ const WhatTheChecksNeed = `These get no keys without a line under exceptions in 
   it is overdue, and prints its date. Update them, or write, for example:
     firmware: {workloads: {tdx: 2025-05-14}}
 - Workloads without a policy on TDX, SEV-SNP or Azure whose constraint is weak. Apps log it as policy= when they are ready, function hosts
-  as constraint=, and 'claviger run' warns of it. Create a policy that allows the build, and write:
+  as constraint=. 'claviger run' does not print it, so see step 4 of UPGRADING.md. Create a policy that allows the build, and write:
     constraints: [{constraint: "TD:…", policy: TEAM/POLICY}]
 A forgotten workload loses no data: 'claviger cluster status' then shows its line.`
 
