@@ -68,6 +68,9 @@ func (w *lifecycle) bootstrapCluster() {
 			w.runScript(strings.ReplaceAll(command, "alice", "bob") + "\n" + strings.ReplaceAll(command, "alice", "carol"))
 		}
 		out = w.runAfter(typesYes, command)
+		if strings.Contains(command, "cluster init") { // an emulated machine can need more than the default of a minute to boot
+			w.runScript("echo 'settings: {stop_wait: 4m}' >>production/cluster.yaml")
+		}
 	}
 	w.clusterID = mustFind(w.t, out, clusterMatches)
 	w.runScript("cp production/cluster.json .")
