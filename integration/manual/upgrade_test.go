@@ -301,7 +301,7 @@ func (r *upgradeReader) checkRefusals() {
 	outdated.isOutdated = true
 	r.runCommand(ofCounter+outdated.flags(), "overdue")
 	unlisted := r.counter
-	unlisted.machine = "stranger"
+	unlisted.machine = "unlisted"
 	r.runCommand(ofCounter+unlisted.flags(), "unlisted machine")
 
 	r.runCommand("! "+r.openDisk(r.notes, "--timeout 5s previous.img"), "disabled")

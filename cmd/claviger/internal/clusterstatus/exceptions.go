@@ -139,7 +139,7 @@ func WriteExceptions(table cli.Rows, r *api.ExceptionsReport) {
 		}
 	}
 	if len(lines) > 0 {
-		table.List("no exception", append(lines, linesLinger, strangersAppear))
+		table.List("no exception", append(lines, linesLinger, othersAppear))
 	}
 	if r.Others > 0 {
 		table.Add("overdue", "%s", DescribeOthers(r))
@@ -149,7 +149,7 @@ func WriteExceptions(table cli.Rows, r *api.ExceptionsReport) {
 const linesLinger = "A request stays listed for up to 30 days. A machine that was updated since, or a revoked build, needs no line. " +
 	"Others need theirs for their next key"
 
-const strangersAppear = "A stranger's machine can appear here. Compare its id with your inventory before you add a line, and prefer an update"
+const othersAppear = "Somebody else's machine can appear here. Compare its id with your inventory before you add a line, and prefer an update"
 
 // outcomeOf predicts nothing for a workload, because a node knows only the last request that it has answered itself.
 func outcomeOf(isRefused, isNode bool) string {

@@ -37,7 +37,7 @@ func exceptionFindings(c *clusterstatus.View) (all []finding) {
 		all = append(all, finding{
 			Grade: gradeHarms,
 			What:  "Machines with overdue firmware or weak constraints have asked for keys, and have no exception.",
-			Why: "A stranger's machine can appear here, so compare the ids with your inventory. " +
+			Why: "Somebody else's machine can appear here, so compare the ids with your inventory. " +
 				"A request stays listed for up to 30 days, also after an update or a revocation.",
 			For:     lacking,
 			Do:      "Update the firmware or the workload. If that must wait, this prints the exception to add:",
