@@ -61,6 +61,7 @@ func TestKeyPairsGuide(t *testing.T) {
 	r.runCommand(`printf '{"order": 7}' | ` + call + "sign/orders/receipts >new.jwt")
 	r.runCommand(`echo 'a table' | age -r "$(claviger key public $POLICY/orders/inbox --age)" >new.age`)
 	r.runCommand(call+"decrypt/orders/inbox <order.age", "two chairs")
+	r.runCommand(call+"'identity/orders/inbox?version=1' </dev/null | age -d -i - order.age", "two chairs")
 	doesNotVerify("new.jwt")
 	r.runCommand(fetchSet)
 	verifies("receipt.jwt")

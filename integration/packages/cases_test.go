@@ -3,10 +3,12 @@
 package packages
 
 import (
+	"bytes"
 	"crypto/sha512"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -14,6 +16,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"filippo.io/age"
 
 	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -152,6 +156,38 @@ func TestCases(t *testing.T) {
 				run(t, &scene{d, other, site.getenv("CLAVIGER_DEV_POLICY"), t.Name(), filepath.Join(t.TempDir(), "state")})
 			})
 		}
+	}
+}
+
+// Go's Identity hides the private key, so the packages' text is compared with it by what it opens.
+func TestIdentityOpensLargeFiles(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	site := startSite(t)
+	data := strings.Repeat("x", 17<<20)
+	var file bytes.Buffer
+	w := must(age.Encrypt(&file, must(age.ParseX25519Recipient(site.startDriver(t, "go").call("recipient", "inbox")))(t)))(t)
+	must(io.WriteString(w, data))(t)
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	site.run(`claviger key rotate dev/test --key "$CLAVIGER_DEV_KEY"`)
+	for _, language := range packageLanguages {
+		d := site.startDriver(t, language)
+		open := func(key, version string) (io.Reader, error) {
+			return age.Decrypt(bytes.NewReader(file.Bytes()), must(age.ParseX25519Identity(d.call("identity", key, version)))(t))
+		}
+		if got := must(io.ReadAll(must(open("inbox", "1"))(t)))(t); string(got) != data {
+			t.Errorf("%s: the identity has opened %d other bytes", language, len(got))
+		}
+		for key, version := range map[string]string{"inbox": "2", "outbox": "1"} {
+			if _, err := open(key, version); err == nil {
+				t.Errorf("%s: version %s of %s opens the file", language, version, key)
+			}
+		}
+		d.wantCode("key_version", "identity", "inbox", "3")
+		d.wantCode("bad_request", "identity", "inbox", "0")
+		d.wantCode("bad_request", "identity", "", "1")
 	}
 }
 

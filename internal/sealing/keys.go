@@ -152,16 +152,21 @@ func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, er
 
 // Identity implements claviger.Keys.Identity.
 func (k *Keys) Identity(ctx context.Context, name string, version uint64) (age.Identity, error) {
+	identity, err := k.PrintableIdentity(ctx, name, version)
+	if err != nil {
+		return nil, err
+	}
+	return hiddenIdentity(identity.Unwrap), nil
+}
+
+// PrintableIdentity is like Identity, for the agent, whose clients need the private key as text.
+func (k *Keys) PrintableIdentity(ctx context.Context, name string, version uint64) (*age.X25519Identity, error) {
 	key, err := k.numberedKey(ctx, name, "age", version)
 	if err != nil {
 		return nil, err
 	}
 	defer key.Destroy()
-	identity, err := derive.AgeIdentity(key)
-	if err != nil {
-		return nil, err
-	}
-	return hiddenIdentity(identity.Unwrap), nil
+	return derive.AgeIdentity(key)
 }
 
 // hiddenIdentity keeps an identity out of logs. The String method of age's own type returns the private key.

@@ -95,6 +95,12 @@ export class Keys {
 	async decrypt(key, file) { return this.#post(this.#path('decrypt', key), file); }
 
 	/**
+	 * Returns one version of the private key of decrypt, as AGE-SECRET-KEY-1…, with which an age library opens files of any size.
+	 * @param {string} key @param {number} version
+	 */
+	async identity(key, version) { return String(await this.#post(`${this.#path('identity', key)}?version=${encodeURIComponent(version)}`, '')); }
+
+	/**
 	 * Returns an age file for a key pair. The address is this program's KEY, or POLICY:<id>/NAME/KEY.
 	 * @param {string} address @param {Data} plaintext
 	 */

@@ -64,6 +64,7 @@ const calls = {
 	token: (audience, challenge, data) => keys.token(`${audience}`, `${challenge}`, data),
 	sign: (key, payload) => keys.sign(`${key}`, `${payload}`),
 	decrypt: (key, data) => keys.decrypt(`${key}`, data),
+	identity: (key, version) => keys.identity(`${key}`, Number(version)),
 	encrypt: (address, data) => keys.encrypt(`${address}`, data),
 	recipient: (address) => keys.recipient(`${address}`),
 	jwks: (address) => keys.jwks(`${address}`).then(JSON.stringify),

@@ -60,6 +60,11 @@ export class Keys {
      */
     decrypt(key: string, file: Uint8Array): Promise<Buffer<ArrayBufferLike>>;
     /**
+     * Returns one version of the private key of decrypt, as AGE-SECRET-KEY-1…, with which an age library opens files of any size.
+     * @param {string} key @param {number} version
+     */
+    identity(key: string, version: number): Promise<string>;
+    /**
      * Returns an age file for a key pair. The address is this program's KEY, or POLICY:<id>/NAME/KEY.
      * @param {string} address @param {Data} plaintext
      */

@@ -85,6 +85,10 @@ class Keys:
         """Opens a binary age file. Anybody can have written it."""
         return self._post(self._path("decrypt", key), file)
 
+    def identity(self, key: str, version: int) -> str:
+        """Returns one version of the private key of decrypt, as AGE-SECRET-KEY-1…, with which an age library opens files of any size."""
+        return self._post(f"{self._path('identity', key)}?version={version:d}").decode()
+
     def encrypt(self, address: str, plaintext: Data) -> bytes:
         """Returns an age file for a key pair. The address is this program's KEY, or POLICY:<id>/NAME/KEY."""
         return self._post(self._path("encrypt", address), plaintext)

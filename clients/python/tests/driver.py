@@ -122,6 +122,7 @@ CALLS: dict[str, Any] = {
     "token": lambda audience, challenge, data: keys.token(audience.decode(), challenge.decode(), data),
     "sign": lambda key, payload: keys.sign(key.decode(), payload.decode()),
     "decrypt": lambda key, file: keys.decrypt(key.decode(), file),
+    "identity": lambda key, version: keys.identity(key.decode(), int(version)),
     "encrypt": lambda address, data: keys.encrypt(address.decode(), data),
     "recipient": lambda address: keys.recipient(address.decode()),
     "jwks": lambda address: json.dumps(keys.jwks(address.decode())),

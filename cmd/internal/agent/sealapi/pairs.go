@@ -34,6 +34,15 @@ func (s *Server) awaitDecrypting(ctx context.Context, c *call) error {
 	return err
 }
 
+func (s *Server) identity(ctx context.Context, c *call) ([]byte, error) {
+	identity, err := c.keys.PrintableIdentity(ctx, c.item, c.number)
+	if err != nil {
+		return nil, err
+	}
+	traceVersion(ctx, c.number)
+	return []byte(identity.String()), nil
+}
+
 func (s *Server) encrypt(ctx context.Context, c *call) ([]byte, error) {
 	file, version, err := c.keys.Encrypt(ctx, c.item, c.body)
 	if err != nil {

@@ -60,6 +60,7 @@ var routes = map[string]*route{
 		serve: (*Server).decrypt, await: (*Server).awaitDecrypting},
 	"encrypt": {hasName: true, item: "ADDRESS", maxBody: MaxPlaintext, mediaType: binaryType,
 		serve: (*Server).encrypt, await: (*Server).awaitEncrypting},
+	"identity":  {hasName: true, item: "KEY", parameter: "version", mediaType: textType, serve: (*Server).identity},
 	"recipient": {hasName: true, item: "ADDRESS", mediaType: textType, serve: (*Server).recipient},
 	"jwks":      {hasName: true, item: "ADDRESS", mediaType: jsonType, serve: (*Server).jwks},
 

@@ -134,6 +134,7 @@ func TestEveryOperationMatchesOpenAPI(t *testing.T) {
 	f.want("true", "GET ready/orders", "", "Authorization", "bearer "+f.token)
 
 	f.want(plaintext, "POST decrypt/orders/inbox", f.call("POST encrypt/orders/inbox", plaintext))
+	f.call("POST identity/orders/inbox?version=1", "")
 	f.call("POST recipient/orders/inbox", "")
 	f.call("POST sign/orders/receipts", plaintext)
 	f.call("POST jwks/orders/receipts", "")
@@ -336,6 +337,7 @@ func TestOutage(t *testing.T) {
 	// The first of these waits until the outage is known. The others would take minutes if they waited too.
 	f.want("503 unavailable", "POST seal/orders", plaintext, row7...)
 	f.want("503 unavailable", "POST key/orders/db?version=1", "")
+	f.want("503 unavailable", "POST identity/orders/inbox?version=1", "")
 	f.want("503 unavailable", "POST read-state/orders/count", "")
 	f.want("503 unavailable", "POST token", "", forToken...)
 	ctx, cancel := f.running.Agent.LimitWait(t.Context())
