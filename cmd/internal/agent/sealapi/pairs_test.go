@@ -54,7 +54,9 @@ func TestBadRequestsForPairsGetStableCodes(t *testing.T) {
 		}
 	}
 	f.want("400 bad_request", "POST sign/orders/"+cfg.Policy+"/orders/inbox", plaintext)
-	f.want("400 bad_request", "POST identity/orders/inbox", "")
+	for _, rest := range []string{"inbox", "Inbox?version=1", url.QueryEscape(cfg.Policy+"/orders/inbox") + "?version=1"} {
+		f.want("400 bad_request", "POST identity/orders/"+rest, "")
+	}
 	f.want("409 key_version", "POST identity/orders/inbox?version=2", "")
 	f.want("400 additional_data", "POST encrypt/orders/inbox", plaintext, row7...)
 	f.want("413 too_large", "POST sign/orders/receipts", strings.Repeat("x", httpserver.Own+1))
