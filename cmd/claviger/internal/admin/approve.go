@@ -119,9 +119,9 @@ func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) erro
 		if _, err := s.passGate(ctx, v, p, preview, signers...); err != nil {
 			return err
 		}
-		reply, err := s.sendRecorded(ctx, v, p, signatures)
+		reply, err := s.sendRecorded(ctx, v, p, signers, signatures)
 		if err != nil {
-			return s.explainSendError(p, signers, err)
+			return err
 		}
 		p.Policy = reply.Policy.String()
 		p.Missing = reply.Missing

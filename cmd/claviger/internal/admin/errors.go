@@ -30,7 +30,7 @@ const (
 	CodeRefused              = gate.CodeRefused              // the statement breaks a rule of the policy or of the cluster
 	CodeOutcomeUnknown       = "outcome_unknown"             // a signature was sent, and no answer came
 	CodeUnavailable          = "unavailable"                 // the cluster did not answer, and no signature was sent
-	CodeSigningFailed        = gate.CodeSigningFailed        // the key could not sign
+	CodeSigningFailed        = gate.CodeSigningFailed        // the key could not sign, or its journal cannot be written
 	CodeFailed               = "failed"                      // anything else
 )
 

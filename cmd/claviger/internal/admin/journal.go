@@ -69,12 +69,14 @@ func (s *Session) saveHistory(v *connect.View, at journal.Entry, p *api.Policy) 
 
 // sendRecorded sends a statement to the cluster. It records the statement in the journals beforehand, and the outcome
 // afterwards. The outcome has the index in the Raft log, by which a restore can tell that it has lost this signature.
-func (s *Session) sendRecorded(ctx context.Context, v *connect.View, p *Plan, signatures [][]byte) (api.StatementReply, error) {
+func (s *Session) sendRecorded(ctx context.Context, v *connect.View, p *Plan, signers []govern.Key, signatures [][]byte) (api.StatementReply, error) {
 	at := journal.At(&v.Now, v.Target.Now())
 	s.saveHistory(v, at, p.Current)
 	entry := at.Signed(&v.Now, p.Current, string(p.Text), signatures)
 	entry.FromFile = p.source == gate.FromFile
-	journal.Append(s.streams, s.journalsToWrite(), entry)
+	if err := journal.Record(s.journalsToWrite(), entry); err != nil {
+		return api.StatementReply{}, errorf(CodeSigningFailed, "nothing was sent: %w", err)
+	}
 
 	reply, err := s.sendSignatures(ctx, v, p, signatures)
 	entry.Refused = journal.IsRefusal(err)
@@ -82,8 +84,11 @@ func (s *Session) sendRecorded(ctx context.Context, v *connect.View, p *Plan, si
 	if err == nil || entry.Refused {
 		journal.Append(s.streams, s.journalsToWrite(), entry)
 	}
-	if err != nil || !reply.Done {
-		return reply, err
+	if err != nil {
+		return reply, s.explainSendError(p, signers, err)
+	}
+	if !reply.Done {
+		return reply, nil
 	}
 	changed, err := Find(ctx, v, reply.Policy.String())
 	if err != nil {

@@ -121,14 +121,15 @@ func TestNewPolicyIsOpenAfterALoss(t *testing.T) {
 	})
 }
 
-func TestBrokenJournalWarnsEachCallerAndBlocksNoRevocation(t *testing.T) {
+func TestSignatureWaitsForItsJournal(t *testing.T) {
 	withCluster(t, 1, func(s *testCluster) {
 		panicOnError(os.Mkdir("bob.journal", 0o700))
-		for _, image := range []string{"old", "new"} {
-			hash := s.alice.planChange(revokeRequest(image))
-			s.alice.approveStatement(hash).wantField("warnings", "[]")
-			s.bob.approveStatement(hash).wantField("state", "applied").wantFieldContains("warnings", "the journal was not written")
-		}
+		hash := s.alice.planChange(revokeRequest("old"))
+		s.alice.approveStatement(hash).wantField("warnings", "[]")
+		s.bob.approveStatement(hash).wantProblem("500 signing_failed").wantFieldContains("detail", "the journal cannot be written")
+		s.alice.approveStatement(hash).wantField("state", "waiting")
+		panicOnError(os.Remove("bob.journal"))
+		s.bob.approveStatement(hash).wantField("state", "applied")
 	})
 }
 

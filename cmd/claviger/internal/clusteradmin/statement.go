@@ -192,9 +192,11 @@ func (st *Statement) Sign(s *cli.Streams, keyFiles ...string) error {
 func (st *Statement) Enough() bool { return uint64(len(st.Signed)) >= st.Threshold }
 
 // Export records the statement in the signers' journals, and then returns it with its signatures.
-func (st *Statement) Export(s *cli.Streams) api.AdminRequest {
+func (st *Statement) Export(s *cli.Streams) (api.AdminRequest, error) {
 	if !st.recorded {
-		journal.RecordOperator(s, st.signers, st.entry)
+		if err := journal.RecordOperator(s, st.signers, st.entry); err != nil {
+			return api.AdminRequest{}, fmt.Errorf("nothing was sent: %w", err)
+		}
 		st.recorded = true
 	}
 	r := st.request
@@ -202,18 +204,22 @@ func (st *Statement) Export(s *cli.Streams) api.AdminRequest {
 	if r.Then != nil {
 		r.Then = &api.FollowingPolicy{Statement: r.Then.Statement, Approvals: st.thenSigned.List()}
 	}
-	return r
+	return r, nil
 }
 
 // Submit sends the statement to the cluster, and sets st.Accepted. The journals record it twice: before it is sent, and with the
 // outcome.
 func (st *Statement) Submit(ctx context.Context, s *cli.Streams, c *client.Client) error {
-	reply, err := c.Operate(ctx, st.Export(s))
+	request, err := st.Export(s)
+	if err != nil {
+		return err
+	}
+	reply, err := c.Operate(ctx, request)
 	outcome := st.entry
 	outcome.Done = err == nil
 	outcome.Refused = journal.IsRefusal(err)
 	outcome.Index = reply.Index
-	journal.RecordOperator(s, st.signers, outcome)
+	journal.AppendOperator(s, st.signers, outcome)
 	if err != nil {
 		return err
 	}

@@ -133,11 +133,23 @@ func Encode(entries ...Entry) (text []byte) {
 	return text
 }
 
-// Append adds entries to journals. A failure only causes a warning, because a journal must never prevent a revocation.
+// Record adds a signed statement to journals. After an error, the caller must not pass the signature on: the journal would still look
+// complete, so a repair would reopen the policy without that statement.
+func Record(paths []string, entry Entry) error {
+	for _, path := range paths {
+		if err := appendLines(path, Encode(entry)); err != nil {
+			return fmt.Errorf("the journal cannot be written, so 'claviger repair' would not know this change: %w\n"+
+				"Make the journal writable, or move it to another folder together with the key", err)
+		}
+	}
+	return nil
+}
+
+// Append adds entries whose absence loses no statement, such as an outcome, or a copy of a history. A failure only causes a warning.
 func Append(s *cli.Streams, paths []string, entries ...Entry) {
 	for _, path := range paths {
 		if err := appendLines(path, Encode(entries...)); err != nil {
-			s.Notice(fmt.Sprintf("warning: the journal was not written, so 'claviger repair' will not know this statement: %v", err))
+			s.Notice(fmt.Sprintf("warning: the journal was not written: %v", err))
 		}
 	}
 }

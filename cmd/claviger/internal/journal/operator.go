@@ -30,12 +30,26 @@ func (e *Entry) proofText() []byte {
 	return text
 }
 
-// RecordOperator signs an entry with operators' keys, and appends it to their journals. The map's keys are file names.
-func RecordOperator(s *cli.Streams, keys map[string]ed25519.PrivateKey, e Entry) {
+// RecordOperator is like Record, and first signs the entry with each operator's key. The map's keys are file names.
+func RecordOperator(s *cli.Streams, keys map[string]ed25519.PrivateKey, e Entry) error {
 	for name, key := range keys {
-		e.Proof = api.Approve(e.proofText(), key)
-		Append(s, PathsToWrite(s, name), e)
+		if err := Record(PathsToWrite(s, name), e.provedBy(key)); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// AppendOperator is like RecordOperator, but only warns of a failure, as Append does.
+func AppendOperator(s *cli.Streams, keys map[string]ed25519.PrivateKey, e Entry) {
+	for name, key := range keys {
+		Append(s, PathsToWrite(s, name), e.provedBy(key))
+	}
+}
+
+func (e Entry) provedBy(key ed25519.PrivateKey) Entry {
+	e.Proof = api.Approve(e.proofText(), key)
+	return e
 }
 
 // Prover verifies the entry's Proof, which is an operator's signature of the entry, and returns that operator's public key.

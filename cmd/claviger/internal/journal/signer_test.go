@@ -22,9 +22,9 @@ func TestOnlyAnOperatorsOwnEntriesNameClusters(t *testing.T) {
 	clitest.Write(t, key, "")
 	alice, aliceSecret, _ := ed25519.GenerateKey(nil)
 	_, hostSecret, _ := ed25519.GenerateKey(nil)
-	RecordOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{1}})
-	RecordOperator(s, map[string]ed25519.PrivateKey{key: hostSecret}, Entry{Cluster: api.ID{2}})
-	RecordOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{3}, Recovery: []byte("a statement")})
+	AppendOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{1}})
+	AppendOperator(s, map[string]ed25519.PrivateKey{key: hostSecret}, Entry{Cluster: api.ID{2}})
+	AppendOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{3}, Recovery: []byte("a statement")})
 	read := func() Signer {
 		signed, err := ReadSigner(s, Paths(key), alice)
 		if err != nil {

@@ -190,7 +190,9 @@ func (v *GenesisView) Approve(
 		entry := journal.Entry{Cluster: id, Time: now.UTC(), Epoch: 1, Says: []string{fmt.Sprintf("bootstrap the cluster %q", m.Name)}}
 		entry.Machines = st.Machines
 		entry.Exceptions = st.Exceptions
-		journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, entry)
+		if err := journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, entry); err != nil {
+			return nil, err
+		}
 	}
 	v.Approved = signed.Keys()
 	return signed.List(), nil

@@ -133,7 +133,10 @@ func (s *sharedSigning) beginTurn(ctx context.Context) error {
 // collect adds those of the node's signatures that are valid for the statement.
 func (s *sharedSigning) collect(ctx context.Context, st *clusteradmin.Statement) error {
 	collected := s.CollectedSignatures(ctx)
-	theirs := st.Export(s.Streams)
+	theirs, err := st.Export(s.Streams)
+	if err != nil {
+		return err
+	}
 	theirs.Approvals = st.Operators.Collect(theirs.Statement, collected)
 	if theirs.Then != nil {
 		theirs.Then.Approvals = st.Operators.Collect(theirs.Then.Statement, collected)
@@ -145,7 +148,10 @@ func (s *sharedSigning) collect(ctx context.Context, st *clusteradmin.Statement)
 
 // share gives the node all signatures of the statement. That also wakes the commands that wait for them.
 func (s *sharedSigning) share(ctx context.Context, st *clusteradmin.Statement) error {
-	signed := st.Export(s.Streams)
+	signed, err := st.Export(s.Streams)
+	if err != nil {
+		return err
+	}
 	s.confirmed = st.Digest()
 	s.signers = signed.Approvals
 	return s.ShareSignatures(ctx, signed)

@@ -73,7 +73,11 @@ func (p *plan) addSignatures(ctx context.Context, st *clusteradmin.Statement) er
 	if err := st.Sign(p.Streams, p.operatorKeys...); err != nil {
 		return err
 	}
-	if err := clusterfolder.WriteMergeable(p.Dir, pendingFile, st.Export(p.Streams)); err != nil {
+	signed, err := st.Export(p.Streams)
+	if err != nil {
+		return err
+	}
+	if err := clusterfolder.WriteMergeable(p.Dir, pendingFile, signed); err != nil {
 		return err
 	}
 	if p.restore != nil {

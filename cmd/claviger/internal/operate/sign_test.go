@@ -67,7 +67,11 @@ func (f *signingFolder) signedRemoval(slot, key string) api.AdminRequest {
 	if err := st.Sign(f.Streams, filepath.Join(f.keys, key)); err != nil {
 		f.t.Fatal(err)
 	}
-	return st.Export(f.Streams)
+	signed, err := st.Export(f.Streams)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return signed
 }
 
 // signRemoval signs that statement as apply does, and returns the names of the pending files.

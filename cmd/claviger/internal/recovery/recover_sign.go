@@ -148,7 +148,7 @@ func (f *statementOptions) readKeyAndRecordEpoch(
 	if view.section != nil {
 		signed.Exceptions = view.section.Exceptions()
 	}
-	journal.RecordOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, signed)
+	journal.AppendOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, signed)
 	return key, nil
 }
 

@@ -87,17 +87,36 @@ func TestForgedJournalAllowsNoBuild(t *testing.T) {
 	})
 }
 
-func TestUnusableJournalOnlyWarns(t *testing.T) {
+func TestDamagedJournalOnlyWarns(t *testing.T) {
 	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.loseChanges(func() {})
 		s.mustRun("repair" + bothKeys)
 		clitest.Write(s.t, "alice.journal", "garbage")
-		panicOnError(os.Remove("bob.journal"))
-		panicOnError(os.Mkdir("bob.journal", 0o700))
-		s.mustRun(s.allowCommand("new")+bothKeys, "warning: the journal was not written", "warning: the journal is incomplete", "applied")
+		s.mustRun(s.allowCommand("new")+bothKeys, "warning: the journal is incomplete", "applied")
 		s.mustRun("key rotate acme/shop --generation 2"+bothKeys, "applied")
+	})
+}
+
+// A journal that lacks its last statement looks complete, so a repair would undo that statement without a word.
+func TestNothingIsSentThatItsJournalLacks(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("old", "new"))
+		s.mustRun("cluster team early --member alice.pub --key operator")
+		for _, c := range []struct{ journal, command, thenSays string }{
+			{"bob.journal", s.allowCommand("new") + bothKeys, "applied"},
+			{"bob.journal", "secret put acme/shop/db --file alice.pub" + bothKeys, "version 1"},
+			{"operator.journal", "cluster team late --member alice.pub --key operator", "accepted"},
+		} {
+			panicOnError(os.Rename(c.journal, "saved"))
+			panicOnError(os.Mkdir(c.journal, 0o700)) // even root cannot append to a folder
+			s.expectExit(1, c.command, "nothing was sent: the journal cannot be written")
+			panicOnError(os.Remove(c.journal))
+			panicOnError(os.Rename("saved", c.journal))
+			s.mustRun(c.command, c.thenSays)
+		}
 	})
 }
 

@@ -244,7 +244,9 @@ func (f *WriteFlags) recordInJournals(ctx context.Context, r *request) error {
 		entry.Secret = r.write.Statement
 		entry.Signatures = r.write.Signatures
 		r.entry = entry
-		journal.Append(f.s, paths, r.entry)
+		if err := journal.Record(paths, r.entry); err != nil {
+			return fmt.Errorf("nothing was sent: %w", err)
+		}
 		return nil
 	})
 }
