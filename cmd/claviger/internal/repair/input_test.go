@@ -106,8 +106,8 @@ func TestNothingIsSentThatItsJournalLacks(t *testing.T) {
 		s.proposeAndApprove(s.allowCommand("old", "new"))
 		s.mustRun("cluster team early --member alice.pub --key operator")
 		for _, c := range []struct{ journal, command, thenSays string }{
-			{"bob.journal", s.allowCommand("new") + bothKeys, "applied"},
-			{"bob.journal", "secret put acme/shop/db --file alice.pub" + bothKeys, "version 1"},
+			{"alice.journal", s.allowCommand("new") + bothKeys, "applied"},
+			{"alice.journal", "secret put acme/shop/db --file alice.pub" + bothKeys, "version 1"},
 			{"operator.journal", "cluster team late --member alice.pub --key operator", "accepted"},
 		} {
 			panicOnError(os.Rename(c.journal, "saved"))
