@@ -25,7 +25,7 @@ const (
 	CodeRevocationUnfinished = gate.CodeRevocationUnfinished // a rotation, although a signed revocation is not in force
 	CodeJournalAhead         = gate.CodeJournalAhead         // a recovery has lost statements that the signer's journal has
 	CodeUnconfirmed          = gate.CodeUnconfirmed          // the policy awaits its repair after a recovery
-	CodeOutdated             = gate.CodeOutdated             // a file would undo a later change
+	CodeOutdated             = gate.CodeOutdated             // the statement would undo a later change
 	CodeNotAuthorized        = "not_authorized"              // the cluster does not accept this key's signature
 	CodeRefused              = gate.CodeRefused              // the statement breaks a rule of the policy or of the cluster
 	CodeOutcomeUnknown       = "outcome_unknown"             // a signature was sent, and no answer came

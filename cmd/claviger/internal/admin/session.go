@@ -16,6 +16,8 @@ type Session struct {
 	Expires  string   // the last valid day of new statements; see LastDay
 	Journals []string // journals to write in addition to those of the keys
 
+	BringBack bool // see gate.Request
+
 	streams *cli.Streams // for the prompts of ssh-keygen, and for warnings about journal files
 	reader  *Reader
 	keys    []string

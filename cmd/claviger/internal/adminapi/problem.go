@@ -45,6 +45,7 @@ var statusOfCode = map[string]int{
 	codeWrongMethod:                http.StatusMethodNotAllowed,
 	admin.CodeExists:               http.StatusConflict,
 	admin.CodeStale:                http.StatusConflict,
+	admin.CodeOutdated:             http.StatusConflict,
 	admin.CodeRevocationWaiting:    http.StatusConflict,
 	admin.CodeRevocationUnfinished: http.StatusConflict,
 	admin.CodeJournalAhead:         http.StatusConflict,

@@ -34,6 +34,8 @@ type request struct {
 	hash   string
 	cursor string
 	body   []byte
+
+	bringBack bool
 }
 
 func (srv *server) newRequest() *request {
@@ -88,6 +90,11 @@ func (r *request) parseQuery(raw string, rt route) error {
 			return invalidf("the parameter %.40q is given twice", name)
 		case name == "cursor" && rt.path == auditPath:
 			r.cursor = values[0]
+		case name == "bring_back" && rt.path == approvalPath:
+			if values[0] != "true" && values[0] != "false" {
+				return invalidf("bring_back must be true or false")
+			}
+			r.bringBack = values[0] == "true"
 		case name == "id" && r.name != "":
 			r.id, err = parseHash("id", strings.TrimPrefix(values[0], "POLICY:"))
 			if err != nil {

@@ -100,6 +100,19 @@ func TestOnlyWhatTheCallerSawIsSigned(t *testing.T) {
 	})
 }
 
+func TestRevokedBuildReturnsOnlyOnRequest(t *testing.T) {
+	withCluster(t, 1, func(s *testCluster) {
+		s.planAndApprove(revokeRequest("old"))
+		hash := s.alice.previewChange(allowRequest("old")).wantFieldContains("warnings", "brings_back").fieldAt("statement")
+		approval := shopPath + "/statements/" + hash + "/approve?bring_back="
+		s.alice.approveStatement(hash).wantProblem("409 outdated").wantFieldContains("detail", "bring_back=true")
+		s.alice.post(approval+"yes", "").wantProblem("400 invalid")
+		s.alice.post(approval+"true", "").wantField("state", "waiting")
+		s.bob.post(approval+"false", "").wantProblem("409 outdated")
+		s.bob.post(approval+"true", "").wantField("state", "applied")
+	})
+}
+
 func TestWaitingRevocationIsKept(t *testing.T) {
 	withCluster(t, 1, func(s *testCluster) {
 		earlier := s.alice.planChange(rotateRequest)

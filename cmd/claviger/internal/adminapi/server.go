@@ -72,6 +72,7 @@ const (
 	openAPIPath   = "/v1/openapi.json"
 	policyPath    = "/v1/policies/{team}/{name}"
 	statementPath = policyPath + "/statements/{hash}"
+	approvalPath  = statementPath + "/approve"
 	deletionPath  = policyPath + "/secrets/delete"
 	auditPath     = policyPath + "/audit"
 )
@@ -83,7 +84,7 @@ var routes = []route{
 	{method: http.MethodGet, path: policyPath, access: needsNoKey, handle: (*request).getPolicy},
 	{method: http.MethodPost, path: policyPath + "/plans", access: needsNoKey, handle: (*request).planChange, body: true},
 	{method: http.MethodGet, path: statementPath, access: needsNoKey, handle: (*request).getStatement},
-	{method: http.MethodPost, path: statementPath + "/approve", access: signsChange, handle: (*request).approveStatement},
+	{method: http.MethodPost, path: approvalPath, access: signsChange, handle: (*request).approveStatement},
 	{method: http.MethodPost, path: statementPath + "/reject", access: signsChange, handle: (*request).rejectStatement},
 	{method: http.MethodGet, path: policyPath + "/secrets", access: signsRead, handle: (*request).listSecrets},
 	{method: http.MethodPost, path: policyPath + "/secrets", access: signsChange, handle: (*request).putSecret, body: true},

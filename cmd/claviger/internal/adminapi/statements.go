@@ -2,6 +2,7 @@ package adminapi
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
@@ -29,6 +30,7 @@ func (r *request) getStatement(ctx context.Context) (reply, error) {
 
 func (r *request) approveStatement(ctx context.Context) (reply, error) {
 	session := r.newSession()
+	session.BringBack = r.bringBack
 	p, err := r.findStatement(ctx, session)
 	if err != nil {
 		return nil, err
@@ -37,6 +39,9 @@ func (r *request) approveStatement(ctx context.Context) (reply, error) {
 		return nil, err
 	}
 	p, err = session.Approve(ctx, p)
+	if admin.Code(err) == admin.CodeOutdated {
+		return nil, fmt.Errorf("%w, which is the parameter bring_back=true here", err)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -37,6 +37,8 @@ type StepFlags struct {
 	Expires string
 	DryRun  bool
 	Review  bool // a pending statement is only shown, because signing it requires its hash
+
+	bringBack bool
 }
 
 // Register adds the cluster's flags, --key, --dry-run, --out and --expires.
@@ -56,10 +58,16 @@ func (f *StepFlags) RegisterSigning(s *cli.Streams, flags *pflag.FlagSet) {
 	flags.BoolVar(&f.DryRun, "dry-run", false, "change nothing, and use --key only to show the effects, such as who would lose access")
 }
 
+// RegisterBringBack adds --bring-back, for a command whose statement may restore something that was removed.
+func (f *StepFlags) RegisterBringBack(flags *pflag.FlagSet) {
+	flags.BoolVar(&f.bringBack, "bring-back", false, "go ahead although the change restores a build, approver, writer or setting that was removed")
+}
+
 // NewSession returns a session with the flags' cluster, keys and expiry.
 func (f *StepFlags) NewSession() *admin.Session {
 	session := admin.NewSession(f.Cluster.Streams, f.Cluster, f.Keys...)
 	session.Expires = f.Expires
+	session.BringBack = f.bringBack
 	return session
 }
 

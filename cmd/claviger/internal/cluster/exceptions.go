@@ -8,13 +8,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusteradmin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/exceptions"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // signExceptions is 'cluster machines --exceptions'.
-func (f *statementFlags) signExceptions(cmd *cobra.Command, s *cli.Streams, file string) error {
+func (f *machinesFlags) signExceptions(cmd *cobra.Command, s *cli.Streams, file string) error {
 	if err := cli.Unused(cmd, "with --exceptions", "nodes", "workloads", "leaving"); err != nil {
 		return err
 	}
@@ -26,7 +27,13 @@ func (f *statementFlags) signExceptions(cmd *cobra.Command, s *cli.Streams, file
 		return cli.Usagef("%s has no section exceptions.\n%s\nIf you need no exception, write 'exceptions: {}'", file, exceptions.WhatTheChecksNeed)
 	}
 	change := clusteradmin.ExceptionsChange{Cluster: &f.cluster, File: file, Section: spec.Exceptions, Keys: f.keys}
-	return f.runChange(cmd, s, change.Draft)
+	return f.runChange(cmd, s, func(ctx context.Context, v *connect.View) (clusteradmin.Draft, error) {
+		d, err := change.Draft(ctx, v)
+		if err != nil || f.bringBack || len(f.keys) == 0 {
+			return d, err
+		}
+		return d, clusteradmin.RefuseReturns(d.Returns)
+	})
 }
 
 // askForLateFirmware offers an exception if nodes have overdue firmware. Without a person, it only names the line to add,

@@ -54,10 +54,12 @@ func (c ExceptionsChange) Draft(ctx context.Context, v *connect.View) (Draft, er
 	}
 	signed, _ := journal.ReadSigner(c.Cluster.Streams, journal.Paths(c.Keys...), mandate.Operators.Keys...) // a missing journal only costs its warnings
 	history := append(exceptions.History(signed.AppliedExceptions(v.Now.ClusterID, v.Now.AdminSequence)), *present)
-	for _, text := range history.Returns(c.Section) {
+	returns := history.Returns(c.Section)
+	for _, text := range returns {
 		says = append(says, "WARNING: "+text+". Unless you mean that, get the current file")
 	}
-	return Draft{Body: next, Says: says, Present: present, Command: []string{"cluster", "machines", "--exceptions", c.File}}, nil
+	command := []string{"cluster", "machines", "--exceptions", c.File}
+	return Draft{Body: next, Says: says, Present: present, Command: command, Returns: returns}, nil
 }
 
 // checkLines refuses lines that would help nobody. It skips those in force, so that a later change of a policy blocks nothing.

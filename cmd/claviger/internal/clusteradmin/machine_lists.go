@@ -41,10 +41,15 @@ func (c MachinesChange) Draft(ctx context.Context, v *connect.View) (Draft, erro
 		return Draft{}, err
 	}
 	signed, _ := journal.ReadSigner(c.Streams, journal.Paths(c.Keys...), mandate.Operators.Keys...) // a missing journal only costs its warnings
-	for _, text := range machines.History(signed.MachineLists(v.Now.ClusterID)).Returns(next) {
+	history := machines.History(signed.MachineLists(v.Now.ClusterID))
+	var returns []string
+	for _, text := range history.Returns(next) {
+		if !slices.Contains(history.Returns(present), text) { // otherwise other operators have already brought it back
+			returns = append(returns, text)
+		}
 		says = append(says, "WARNING: "+text+". Unless you mean that, get the current cluster.yaml")
 	}
-	return Draft{Body: next, Says: says, Present: present, Command: c.command()}, nil
+	return Draft{Body: next, Says: says, Present: present, Command: c.command(), Returns: returns}, nil
 }
 
 func (c MachinesChange) command() []string {

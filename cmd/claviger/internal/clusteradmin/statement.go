@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -32,6 +33,16 @@ type Draft struct {
 	Says    []string      // describes the statement for the operator
 	Present any           // the state that the statement replaces, if the Change has read it
 	Command []string      // the arguments that make the same statement; 'claviger repair' prints them if a recovery loses it
+	Returns []string      // what the statement brings back, although the operators have removed it
+}
+
+// RefuseReturns returns the error for a cluster.yaml that brings these things back, or nil if there are none.
+func RefuseReturns(returns []string) error {
+	if len(returns) == 0 {
+		return nil
+	}
+	return fmt.Errorf("stopped, because the file would undo a later change:\n%s\n"+
+		"Get the current cluster.yaml. To undo that change on purpose, add --bring-back", strings.Join(returns, "\n"))
 }
 
 // Change drafts a statement for the cluster as the view shows it.

@@ -30,21 +30,26 @@ func (p *Project) checkForIgnoredFiles(copied *tree, source, where string) {
 	}
 }
 
-// listIgnored returns the files and folders of a copy that Git ignores. Git does not look into a submodule or another nested
-// repository, so each of them is asked too.
+// listIgnored returns the files and folders of a copy that Git ignores.
 func (c *copies) listIgnored(t *tree) (map[string]bool, error) {
 	selections := map[string]string{t.source: "."} // by the folder in which Git runs
 	if !t.entries[0].mode.IsDir() {
 		selections = map[string]string{filepath.Dir(t.source): filepath.Base(t.source)}
 	}
-	for _, name := range t.omitted {
+	return listIgnored(c.dir, selections, t.source, t.omitted)
+}
+
+// listIgnored returns what Git ignores among the selections, relative to root. Git does not look into a submodule or another nested
+// repository, so each of them is asked too. They are found among names, which are entries of the folder source.
+func listIgnored(root string, selections map[string]string, source string, names []string) (map[string]bool, error) {
+	for _, name := range names {
 		if filepath.Base(name) == ".git" {
-			selections[filepath.Join(t.source, filepath.Dir(name))] = "."
+			selections[filepath.Join(source, filepath.Dir(name))] = "."
 		}
 	}
 	ignored := map[string]bool{}
 	for _, folder := range sortedKeys(selections) {
-		dir := filepath.Join(c.dir, folder)
+		dir := filepath.Join(root, folder)
 		if !isInGitCheckout(dir) {
 			continue
 		}
@@ -57,6 +62,23 @@ func (c *copies) listIgnored(t *tree) (map[string]bool, error) {
 		}
 	}
 	return ignored, nil
+}
+
+// IgnoredFiles returns those entries of a folder that Git ignores. names has all entries, with slashes.
+func IgnoredFiles(dir string, names []string) ([]string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
+		return nil, err
+	}
+	ignored, err := listIgnored(dir, map[string]string{".": "."}, ".", names)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !isListedOrBelow(name, ignored) }), nil
 }
 
 // isListedOrBelow reports whether a set has a relative path, or one of the folders in that path.

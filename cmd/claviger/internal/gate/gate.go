@@ -139,8 +139,9 @@ type Request struct {
 	Preview   bool // the statement is only shown, so a waiting proposal is no reason to refuse it
 	DryRun    bool // it will not be signed at all, so neither is an unfinished repair
 
-	// MayBeOutdated says that a person has named only a file, and has not asked for the return of what it brings back.
-	MayBeOutdated bool
+	// BringBack says that a person has asked for the return of what a change brings back. To name the build or the proposal
+	// is not enough, because a job that runs again for an old commit does that too.
+	BringBack bool
 
 	// A repair collects the signatures of a whole chain of statements before it sends them.
 	Chain     []history.Step

@@ -109,17 +109,18 @@ var refusalsOfReturns = map[Source]string{
 	FromFile: "the file would undo a later change of %s:\n%s\n" +
 		"Update your checkout, or copy the output of 'claviger policy show %[1]s --document' into the file. " +
 		"To undo that change on purpose, use 'claviger policy propose' with --bring-back",
-	FromPerson: "nothing was signed, because the file would undo a later change of %s:\n%s\n" +
-		"Make your edit in the output of 'claviger policy show %[1]s --document'. To undo that change on purpose, add --bring-back",
+	FromPerson: "nothing was signed, because this would undo a later change of %s:\n%s\n" +
+		"Check that your checkout is up to date. To undo that change on purpose, add --bring-back",
 	FromBuild: "%s has REVOKED this build, so it was not allowed again:\n%s\n" +
-		"Update your checkout. To go back to this build on purpose, use 'claviger guest build' and 'claviger policy allow'",
+		"Update your checkout. To go back to this build on purpose, use 'claviger guest build' and 'claviger policy allow --bring-back'",
 	FromJournal: "repeating the lost statements of %s would undo a removal:\n%s",
 }
 
 // mayUndo reports whether somebody has asked for the return of a removed right.
 func (c *check) mayUndo(removal history.Removal, right access.Right) bool {
 	if c.Source != FromJournal {
-		return c.Source == FromPerson && (c.Preview || !c.MayBeOutdated)
+		isExplicit := c.BringBack || c.kind == govern.EnableKeys // that statement has no other purpose
+		return c.Source == FromPerson && (c.Preview || isExplicit)
 	}
 	isOpenQuestion := removal.Fate == history.Uncertain
 	isAsked := c.AsksFor != nil && c.AsksFor(right)

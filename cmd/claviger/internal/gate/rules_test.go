@@ -264,11 +264,17 @@ func TestRemovedRightsReturnOnlyOnRequest(t *testing.T) {
 		{"an outdated file", revoked, firstDocument, FromFile, "refused: outdated"},
 		{"an outdated file with a new build", revoked, allowingBuild, FromFile, "refused: outdated"},
 		{"an outdated image", revoked, firstDocument, FromBuild, "refused: outdated"},
-		{"a person", revoked, firstDocument, FromPerson, "signed, brings_back"},
+		{"a person", revoked, firstDocument, FromPerson, "refused: outdated"},
 		{"a file with only a new build", revoked, replacingBuild, FromFile, "signed"},
 		{"a removed approver", newScenario(t).applied(removingApprover), firstDocument, FromFile, "refused: outdated"},
 		{"a removed writer", newScenario(t).applied(removingWriter), firstDocument, FromFile, "refused: outdated"},
 	})
+	for source, want := range map[Source]string{FromPerson: "signed, brings_back", FromFile: "refused: outdated"} {
+		verdict := revoked.openGate().Check(Request{Statement: revoked.next(firstDocument), Source: source, BringBack: true})
+		if got := outcomeOf(verdict); got != want {
+			t.Errorf("source %d with BringBack: outcome = %q, want %q", source, got, want)
+		}
+	}
 }
 
 func TestUnfinishedRevocationsStopARotation(t *testing.T) {

@@ -2,6 +2,7 @@ package guestimage
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -47,6 +48,29 @@ func TestExamplesAreAccepted(t *testing.T) {
 	expectOutput(t, "check "+examples+"postgres", 0, "postgresql-17, nginx")
 	expectOutput(t, "check --offline --json "+examples+"compose", 0, `"ports":[{"port":8443,"protocol":"tcp","service":"web"}],"secrets":[{"name":"env","variables":["DB_PASSWORD"]}]`)
 	expectOutput(t, "check --offline --dev -f "+examples+"compose/compose.yaml", 0, "8080/tcp (web)")
+}
+
+func TestProductionRefusesIgnoredFiles(t *testing.T) {
+	programs := os.Getenv("PATH")
+	enterFolder(t, tree{".gitignore": "*.local\n", "web/image.conf": "", "web/files/etc/app/a": "", "web/files/etc/app/b.local": ""})
+	expectOutput(t, "check web", 0, "") // outside a checkout
+	t.Setenv("PATH", programs)
+	must(t, exec.Command("git", "init").Run())
+	t.Chdir("web")
+	expectOutput(t, "check", 2, "allow = /etc/app/b.local")
+	expectOutput(t, "build", 2, "Git ignores")
+	expectOutput(t, "check --dev", 0, "a production build refuses this")
+	for setting, code := range map[string]int{
+		"allow = /etc/app/b.local": 0, "allow = /etc/app": 0, "remove = /etc/app/*.local": 0, "allow = /etc/ap": 2,
+	} {
+		clitest.Write(t, "image.conf", setting)
+		expectOutput(t, "check", code, "")
+	}
+	clitest.Write(t, "image.conf", "")
+	must(t, exec.Command("git", "add", "--force", "files").Run())
+	expectOutput(t, "check", 0, "")
+	t.Setenv("PATH", "")
+	expectOutput(t, "check", 1, "it cannot be checked")
 }
 
 func TestMessages(t *testing.T) {

@@ -84,6 +84,46 @@ func (f *folder) checkFile(name string, kind fs.FileMode) error {
 	return nil
 }
 
+// checkForIgnoredFiles keeps the files that Git ignores out of a production image, as package compose does for bind mounts.
+func (f *folder) checkForIgnoredFiles() error {
+	if len(f.files) == 0 {
+		return nil
+	}
+	err := f.findIgnoredFiles()
+	if err != nil && f.development {
+		f.warn(err.Error() + " (a production build refuses this)")
+		return nil
+	}
+	return err
+}
+
+func (f *folder) findIgnoredFiles() error {
+	root := filepath.Join(f.dir, filesDir)
+	ignored, err := compose.IgnoredFiles(root, f.files)
+	if err != nil {
+		return fmt.Errorf("%s may have files that Git ignores (it cannot be checked: %w); make 'git status' work in this folder", root, err)
+	}
+	exposed := slices.DeleteFunc(ignored, func(name string) bool {
+		info, err := os.Lstat(filepath.Join(root, name))
+		return (err == nil && !info.Mode().IsRegular()) || f.isAllowedOrRemoved("/"+name) || f.isInAllowedFolder("/"+name)
+	})
+	if len(exposed) == 0 {
+		return nil
+	}
+	others := ""
+	if len(exposed) > 1 {
+		others = " and " + cli.Count(len(exposed)-1, "other file")
+	}
+	return cli.Usagef("Git ignores %q%s, and the host can read the image; remove it, or add %q or its folder to %s if it is no secret",
+		filepath.Join(root, exposed[0]), others, "allow = /"+exposed[0], settingsFile)
+}
+
+func (f *folder) isInAllowedFolder(file string) bool {
+	return slices.ContainsFunc(f.settings.words("allow"), func(folder string) bool {
+		return strings.HasPrefix(file, strings.TrimSuffix(folder, "/")+"/")
+	})
+}
+
 // scanFiles looks for secrets in files/, and judges the private keys there and in the copies of the Compose file.
 func (f *folder) scanFiles() error {
 	scanner := &secretscan.Scanner{}

@@ -61,6 +61,9 @@ func (f *folder) load(ctx context.Context, args []string) error {
 	if err := f.listFiles(); err != nil {
 		return err
 	}
+	if err := f.checkForIgnoredFiles(); err != nil {
+		return err
+	}
 	return f.scanFiles()
 }
 

@@ -171,7 +171,7 @@ func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
 		s.TimeServers = []string{"127.0.0.1:1123"}
 	})
 	l.wantOutput(2, "lock you out", apply)
-	l.wantOutput(0, "revoke the admin key", apply+" --management-key @new.key")
+	l.wantOutput(0, "revoke the admin key", apply+bringBack+" --management-key @new.key")
 	l.mustMatch(l.vms["b"].readFile("time-servers"), `(:1123)`)
 	l.wantOutput(1, "lacks the role admin", "cluster logs @production b")
 	must(t, os.Remove(l.pathOf("production/setup.key")))

@@ -80,6 +80,7 @@ func (p *plan) describeExceptions(ctx context.Context) (says string, err error) 
 		v.Now = v.FromLeader(ctx)
 		d, err := p.exceptionsChange().Draft(ctx, v)
 		says = strings.Join(d.Says, "\n")
+		p.returns = append(p.returns, d.Returns...)
 		return err
 	})
 	return says, err

@@ -131,7 +131,9 @@ func TestHalfPatchedFleet(t *testing.T) {
 	c.bootDaemon()
 	l.wantOutput(0, "3 nodes vote", signedApply)
 	l.setExceptions(line)
-	l.wantOutput(0, "although you have WITHDRAWN that", signedApply)
+	l.wantOutput(1, "add --bring-back", signedApply)
+	l.wantOutput(1, "add --bring-back", showMachines+" --exceptions @production/cluster.yaml --key @alice.key --key @bob.key")
+	l.wantOutput(0, "although you have WITHDRAWN that", signedApply+bringBack)
 
 	must(t, l.openWorld().UpdateFirmware("c", "late"))
 	c.bootDaemon()

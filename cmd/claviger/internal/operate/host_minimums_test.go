@@ -75,7 +75,7 @@ func TestRevocationWithoutTheClusterKeepsTheMinimums(t *testing.T) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 		s.Access["dave"] = clusterspec.Grant{Key: l.newKey("dave.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "start function host fn", apply)
+	l.wantOutput(0, "start function host fn", apply+bringBack)
 	l.vms["a"].Stop()
 	revoke := func(name string) {
 		l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, name) })

@@ -38,6 +38,7 @@ var run = clitest.Program(Command, cluster.ReportCommand, collateral.Command, ke
 // Command lines that apply the folder production, without and with the operators' signatures.
 const (
 	apply       = "cluster apply @production --yes --timeout 2m"
+	bringBack   = " --bring-back"
 	signedApply = apply + " --key @alice.key --key @bob.key"
 )
 

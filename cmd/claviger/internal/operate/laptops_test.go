@@ -171,7 +171,7 @@ func TestOperatorsWithTheirOwnManagementKeysRestoreOnNewMachines(t *testing.T) {
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["bob"] = clusterspec.Grant{Key: l.newKey("bob-admin.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "grant admin to bob", apply)
+	l.wantOutput(0, "grant admin to bob", apply+bringBack)
 	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	const bob = asBob + " --management-key @bob-admin.key"
 

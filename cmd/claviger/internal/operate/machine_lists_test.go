@@ -96,6 +96,7 @@ func TestReplacingAListedServer(t *testing.T) {
 	l.wantOutput(0, "3 nodes vote", apply+" --key @bob.key")
 	l.listNodes("a", "b", "c", "c-new")
 	l.wantOutput(0, "although you have REMOVED it", apply+" --dry-run --key @alice.key")
+	l.wantOutput(1, "add --bring-back", signedApply)
 }
 
 func TestAddressOfAnUnlistedMachineIsNotPublished(t *testing.T) {

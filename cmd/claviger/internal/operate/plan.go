@@ -34,6 +34,7 @@ type plan struct {
 	nodes    []*machine // the prefix of machines that contains the key nodes
 	policy   []string   // the desired node policy
 	steps    []step
+	returns  []string // what the steps bring back, although the operators have removed it
 
 	exceptions    *api.Exceptions // those in force; nil if the checks have not begun
 	replacesNodes bool            // a step restarts a node with the new image
@@ -266,14 +267,12 @@ func describeAccess(status manageapi.Status, wanted manageapi.Access) (text stri
 			text += fmt.Sprintf("\nrevoke the %s key %+.16q, which %s does not list", roles[key], key, clusterspec.File)
 		}
 	}
-	widens := false
 	for _, g := range wanted {
 		if roles[g.Key.String()] != g.Role {
 			text += fmt.Sprintf("\ngrant %s to %s (%.16s…)", g.Role, g.Name, g.Key)
 		}
-		widens = widens || !roles[g.Key.String()].Includes(g.Role)
 	}
-	if widens && len(status.Access) > 0 {
+	if len(newGrants(status, wanted)) > 0 {
 		text += "\n" + revokedKeyWarning
 	}
 	return text
@@ -297,6 +296,7 @@ func (p *plan) planPolicy() {
 			}
 			if slices.Contains(p.formerConstraints(), line) {
 				details += "\n" + revokedBuildWarning
+				p.returns = append(p.returns, "an earlier node policy had the build "+line)
 			}
 			if !slices.Contains(pinned, line) && strings.Contains(line, " RTMR0:") {
 				hostChosen = true

@@ -37,7 +37,7 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	l.keepVotesAtStop()
 	stolen := l.newKey("stolen.key")
 	l.editSpec(func(s *clusterspec.Spec) { s.Access["carol"] = clusterspec.Grant{Key: stolen, Role: "admin"} })
-	l.wantOutput(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 
 	// A colleague's run holds the lease, and its folder still lists the key.
 	colleague := l.openApplier()
@@ -69,7 +69,7 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 		s.Access = map[string]clusterspec.Grant{"new": {Key: l.newKey("new.key"), Role: "admin"}}
 		s.TimeServers = []string{"127.0.0.1:1123"}
 	})
-	out := l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", "cluster apply @production --yes --timeout 4s --management-key @new.key")
+	out := l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", "cluster apply @production --yes --bring-back --timeout 4s --management-key @new.key")
 	missed := out[strings.LastIndex(out, "THE REVOCATION IS INCOMPLETE"):]
 	if !strings.Contains(missed, "node b:") || strings.Contains(missed, "node a:") {
 		t.Error("the message does not name exactly the node that is down")
@@ -86,7 +86,7 @@ func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 
 	host.Stop()
 	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
@@ -121,7 +121,7 @@ func TestInterruptedRevocationIsRemembered(t *testing.T) {
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 
 	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
 	ctx, cancel := context.WithCancel(t.Context())
@@ -181,7 +181,7 @@ func TestLeavingMemberDoesNotBlockItsRemoval(t *testing.T) {
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 
 	// A daemon does not write to a link, so this disk fails as a read-only one would.
 	file := l.vms["c"].disk + "/cluster.json"

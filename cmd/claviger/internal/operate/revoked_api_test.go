@@ -56,8 +56,12 @@ func playAdminAPI(s *revokedSite) {
 		edit["after"] = ann.sendRequest(http.MethodGet, "", nil).Last
 		preview = ann.sendRequest(http.MethodPost, "/plans", edit, "command_only")
 		if preview.Code == "" {
-			ann.sendRequest(http.MethodPost, "/statements/"+preview.Statement+"/approve", nil)
-			s.mustRun("policy approve acme/shop --key @ben --proposal " + preview.Statement)
+			approve := "/statements/" + preview.Statement + "/approve"
+			if ann.sendRequest(http.MethodPost, approve, nil, "outdated").Code == "" {
+				s.t.Errorf("the server has signed the return of %s unasked", row.name)
+			}
+			ann.sendRequest(http.MethodPost, approve+"?bring_back=true", nil)
+			s.mustRun("policy approve acme/shop --bring-back --key @ben --proposal " + preview.Statement)
 		}
 		s.checkRows(strings.Join(preview.Says, "\n"), row)
 	}

@@ -130,7 +130,10 @@ func playOutdatedCheckout(s *revokedSite) {
 	revertFolder()
 
 	preview := s.runCommand(apply + " --dry-run").all
-	s.mustRun(signedApply)
+	if s.name != sharesSite && s.runUnlessRefused(signedApply, "add --bring-back") {
+		s.t.Error("the outdated folder was not refused")
+	}
+	s.mustRun(signedApply + bringBack)
 	switch s.name {
 	case policySite:
 		if out := s.runCommand("policy propose @first.yaml" + byOtherApprovers).all; !strings.Contains(out, "add --bring-back") {

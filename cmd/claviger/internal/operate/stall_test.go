@@ -21,7 +21,7 @@ func TestDecisionsWaitForAStalledNode(t *testing.T) {
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.wantOutput(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 	l.editSpec(func(s *clusterspec.Spec) {
 		delete(s.Access, "carol")
 		delete(s.Nodes, "c")

@@ -26,7 +26,7 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 The new entry gets the requirements that the policy's entries for its platform share, such as tcb or stateless_tpm. For the first
 entry, set tcb with --accept-tcb. A fully patched SGX server usually has the status SWHardeningNeeded.
 It also gets a value that BUILD lacks and those entries share, such as RTMR0 or an IAM role. If they differ, BUILD must have one.
-An entry that would be weaker than those is refused.
+An entry that would be weaker than those is refused. A build that was revoked is allowed again only with --bring-back.
 
 --name names the build in plans, audit trails and refusals, and for 'claviger policy revoke'. All entries for the same image get
 that name, so it also names or renames a build that is allowed already. Commands before 0.14.0 cannot read a policy with a name.
@@ -55,6 +55,7 @@ that name, so it also names or renames a build that is allowed already. Commands
 		},
 	}
 	f.Register(s, cmd.Flags())
+	f.RegisterBringBack(cmd.Flags())
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the build, such as orders-1.4.2")
 	cmd.Flags().StringSliceVar(&statuses, "accept-tcb", nil,
 		"the only TCB `statuses` that the build's machines may have, such as UpToDate,SWHardeningNeeded")

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"encoding/json"
 	"io"
 	"strings"
 	"testing"
@@ -42,6 +43,26 @@ func TestProposeSignsAnOutdatedFileOnlyOnRequest(t *testing.T) {
 		}
 		s.expectExit(0, propose+" --bring-back --key bob", "has been applied")
 		s.failOnError(s.obtainKey("old"))
+	})
+}
+
+func TestEachSignerMustAskForARevokedBuild(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		allow := "policy allow acme/shop " + buildOf("old")
+		s.expectExit(0, allow+" --dry-run"+bothKeys, "REVOKED build", "Nothing was signed")
+		s.expectExit(1, allow+" --json"+bothKeys, `"reason":"outdated"`, "REVOKED build", "add --bring-back")
+		var proposed struct{ Statement string }
+		s.failOnError(json.Unmarshal(s.expectExit(0, allow+" --bring-back --json --key alice"), &proposed))
+
+		approve := "policy approve acme/shop --key bob --proposal " + proposed.Statement
+		s.expectExit(1, approve, "REVOKED build", "add --bring-back")
+		if s.obtainKey("old") == nil {
+			s.t.Error("the revoked build has obtained a key")
+		}
+		s.expectExit(0, approve+" --bring-back", "has been applied")
+		s.failOnError(s.obtainKey("old"))
+		s.expectExit(0, allow+bothKeys, "already allows")
 	})
 }
 

@@ -40,6 +40,7 @@ the firmware, so that restarted VMs are not refused.
 		},
 	}
 	f.Register(s, cmd.Flags())
+	f.RegisterBringBack(cmd.Flags())
 	selection.Register(cmd.Flags())
 	return cmd
 }

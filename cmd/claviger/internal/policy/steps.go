@@ -17,7 +17,7 @@ import (
 
 func policyProposeCommand(s *cli.Streams) *cobra.Command {
 	var f approval.StepFlags
-	var fresh, lost, bringBack bool
+	var fresh, lost bool
 	var id string
 	cmd := &cobra.Command{
 		Use: "propose FILE", Short: "Create a policy or propose a change to it",
@@ -48,15 +48,12 @@ approvers. A file that restores something that was removed, such as a revoked bu
 				}
 				return f.Run(cmd.Context(), admin.Recreate(d, former))
 			}
-			if bringBack {
-				return f.Run(cmd.Context(), admin.Propose(d, id))
-			}
-			return f.Run(cmd.Context(), admin.WithoutReturns(admin.Propose(d, id)))
+			return f.Run(cmd.Context(), admin.Propose(d, id))
 		},
 	}
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&id, "id", "", "`id` of the lost policy, or of the policy to change if another took its name after a recovery")
-	cmd.Flags().BoolVar(&bringBack, "bring-back", false, "sign although the file restores a build, approver, writer or setting that was removed")
+	f.RegisterBringBack(cmd.Flags())
 	cmd.Flags().BoolVar(&fresh, "new", false,
 		"declare that the policy never existed before: it gets a fresh id. This is the default after a recovery that lost entries")
 	cmd.Flags().BoolVar(&lost, "lost", false,
@@ -83,6 +80,7 @@ prevents the statement from being swapped.` + approval.HowToApprove,
 		},
 	}
 	f.RegisterSigning(s, cmd.Flags())
+	f.RegisterBringBack(cmd.Flags())
 	cmd.Flags().StringVar(&f.Out, "out", "", approval.OutHelp)
 	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement, as shown without --key")
 	return cmd
@@ -143,6 +141,7 @@ can submit them, because the signatures authorise the change.`,
 		},
 	}
 	f.Cluster.Register(s, cmd.Flags())
+	f.RegisterBringBack(cmd.Flags())
 	cmd.Flags().StringArrayVar(&journals, "journal", nil, "`file` of a journal that records the statement for 'claviger repair'; may be repeated")
 	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its manifest backup.json, for a statement that accepts it")
 	return cmd

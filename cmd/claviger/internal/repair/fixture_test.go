@@ -185,7 +185,8 @@ func (s *testCluster) proposeAndApprove(line string) {
 	panicOnError(json.Unmarshal([]byte(s.mustRun(line+" --json --key alice")), &step))
 	s.policy = step.Policy
 	if !step.Done {
-		s.mustRun(fmt.Sprintf("policy approve %s --proposal %s --key bob", step.Policy, step.Statement))
+		bringBack := strings.Contains(line, "--bring-back")
+		s.mustRun(fmt.Sprintf("policy approve %s --proposal %s --bring-back=%t --key bob", step.Policy, step.Statement, bringBack))
 	}
 }
 

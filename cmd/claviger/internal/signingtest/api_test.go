@@ -57,7 +57,7 @@ func (w *world) signThroughAPI(signer string, request map[string]any) {
 	var plan struct{ Statement string }
 	check(json.Unmarshal(reply, &plan))
 	if ok && plan.Statement != "" {
-		w.postToAPI(signer, "/statements/"+plan.Statement+"/approve", nil)
+		w.postToAPI(signer, "/statements/"+plan.Statement+"/approve?bring_back=true", nil)
 	}
 	w.judgeCommand(signing{command: "api", signer: signer, warnings: jsonWarnings(string(reply))})
 }

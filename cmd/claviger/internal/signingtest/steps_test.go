@@ -134,7 +134,7 @@ func (w *world) signInTurn(s step, request map[string]any, args ...string) {
 	}
 	for _, signer := range s.list("by") {
 		if s.has("approve") && len(w.model.statements) > known {
-			args = []string{"policy", "approve", w.model.name, "--proposal", w.model.statements[known].hash}
+			args = []string{"policy", "approve", w.model.name, "--proposal", w.model.statements[known].hash, "--bring-back"}
 			request = nil
 		}
 		switch {
@@ -158,6 +158,9 @@ func (w *world) changeBuild(s step) {
 	constraint := newEntry(s.option("build")).constraint()
 	request := map[string]any{s.verb(): constraint}
 	args := []string{"policy", s.verb(), w.model.name, constraint}
+	if s.verb() == "allow" {
+		args = append(args, "--bring-back")
+	}
 	if name := s.option("name"); name != "" {
 		request["name"] = name
 		args = append(args, "--name", name)
@@ -179,7 +182,11 @@ func (w *world) submitFile(s step) {
 func (w *world) answerProposal(s step) {
 	if waiting := w.model.waiting; len(waiting) > 0 {
 		proposal := waiting[s.number("pick", 0)%len(waiting)]
-		w.signInTurn(s, nil, "policy", s.verb(), w.model.name, "--proposal", proposal.hash)
+		args := []string{"policy", s.verb(), w.model.name, "--proposal", proposal.hash}
+		if s.verb() == "approve" {
+			args = append(args, "--bring-back")
+		}
+		w.signInTurn(s, nil, args...)
 	}
 }
 
