@@ -152,7 +152,7 @@ func TestPlanNamesTheMachinesThatLoseAccess(t *testing.T) {
 		t.Error("the refusal of an unlisted machine suggests a command")
 	}
 	l.editSpec(func(s *clusterspec.Spec) { s.Listed.Workloads = &machines.List{} })
-	l.wantOutput(0, "LIFTS the list", signedApply)
+	l.wantOutput(0, "LIFTS the list", signedApply+bringBack)
 	l.wantKey(key)
 }
 
