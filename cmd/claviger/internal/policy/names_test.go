@@ -106,7 +106,7 @@ func TestMisleadingNamesAreReported(t *testing.T) {
 		expectWarnings(allow("old") + " --name v1")
 		expectWarnings(allow("new") + " --name v2")
 		expectWarnings("policy revoke acme/shop v1")
-		expectWarnings(allow("old")+" --name v3", gate.WarnMisleadingName)
+		expectWarnings(allow("old")+" --bring-back --name v3", gate.WarnMisleadingName)
 		expectWarnings(allow("evil")+" --name v2", gate.WarnMisleadingName)
 
 		document := string(s.expectExit(0, "policy show acme/shop --document"))
