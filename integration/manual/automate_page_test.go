@@ -74,6 +74,6 @@ func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
 	r.runCommand("claviger policy allow acme/shop --key alice --key bob " + unused)
 	r.runCommand("python3 revoke.py alice.sock acme/shop "+unused, "^waiting$")
 	r.runCommand("python3 revoke.py bob.sock acme/shop "+unused, "^applied$")
-	r.runCommand("claviger policy allow acme/shop --key alice --key bob $BUILD")
+	r.runCommand("claviger policy allow acme/shop --bring-back --key alice --key bob $BUILD")
 	r.runCommand("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
 }
