@@ -96,6 +96,7 @@ func TestReplacingAListedServer(t *testing.T) {
 	l.wantOutput(0, "3 nodes vote", apply+" --key @bob.key")
 	l.listNodes("a", "b", "c", "c-new")
 	l.wantOutput(0, "although you have REMOVED it", apply+" --dry-run --key @alice.key")
+	l.wantOutput(1, "add --bring-back", signedApply)
 }
 
 func TestAddressOfAnUnlistedMachineIsNotPublished(t *testing.T) {
@@ -151,7 +152,7 @@ func TestPlanNamesTheMachinesThatLoseAccess(t *testing.T) {
 		t.Error("the refusal of an unlisted machine suggests a command")
 	}
 	l.editSpec(func(s *clusterspec.Spec) { s.Listed.Workloads = &machines.List{} })
-	l.wantOutput(0, "LIFTS the list", signedApply)
+	l.wantOutput(0, "LIFTS the list", signedApply+bringBack)
 	l.wantKey(key)
 }
 
