@@ -133,11 +133,11 @@ func Encode(entries ...Entry) (text []byte) {
 	return text
 }
 
-// Record adds a signed statement to journals. After an error, the caller must not pass the signature on: the journal would still look
-// complete, so a repair would reopen the policy without that statement.
-func Record(paths []string, entry Entry) error {
+// Record adds signed statements to journals. After an error, the caller must not pass the signatures on: the journal would still look
+// complete, so a repair would reopen the policy without those statements.
+func Record(paths []string, entries ...Entry) error {
 	for _, path := range paths {
-		if err := appendLines(path, Encode(entry)); err != nil {
+		if err := appendLines(path, Encode(entries...)); err != nil {
 			return fmt.Errorf("the journal cannot be written, so 'claviger repair' would not know this change: %w\n"+
 				"Make the journal writable, or move it to another folder together with the key", err)
 		}

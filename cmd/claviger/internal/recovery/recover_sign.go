@@ -148,7 +148,9 @@ func (f *statementOptions) readKeyAndRecordEpoch(
 	if view.section != nil {
 		signed.Exceptions = view.section.Exceptions()
 	}
-	journal.AppendOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, signed)
+	if err := journal.RecordOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, signed); err != nil {
+		return nil, err
+	}
 	return key, nil
 }
 

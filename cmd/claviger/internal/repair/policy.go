@@ -498,7 +498,9 @@ func (r *policyRepair) signSteps(ctx context.Context) (offline error) {
 			step.Signatures[string(k.Wire)] = signature
 			signed = append(signed, r.entryOf(step, signaturesOf(step)...))
 		}
-		journal.Append(r.s, []string{r.ownJournal(k).path}, signed...)
+		if err := journal.Record([]string{r.ownJournal(k).path}, signed...); err != nil {
+			return err
+		}
 	}
 	return offline
 }
