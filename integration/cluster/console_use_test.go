@@ -144,7 +144,7 @@ func TestConsoleShowsTheGatesPlan(t *testing.T) {
 		want    []string
 	}{
 		{"allow acme/payments --name payments-2 C:" + measurementOf("other"), []string{"has been used for OTHER measurements"}},
-		{"allow acme/payments --bring-back --name fresh C:" + measurementOf("payments-2"), []string{"is the SAME code", "payments-2 (revoked), proposed as fresh"}},
+		{"allow acme/payments --bring-back --name fresh C:" + measurementOf("payments-2"), []string{"is the SAME code", "payments-2 (revoked), proposed as fresh", "--bring-back"}},
 		{"revoke acme/payments payments-1", []string{"LOSES access: payments-1"}},
 	} {
 		proposal := s.field(s.run("policy "+c.command+" --key alice --json"), "statement")

@@ -137,6 +137,10 @@ func (f *StepFlags) printPlan(p *admin.Plan) error {
 	default:
 		sub.Next = sub.nextAction(connect.ApproverOfDev(&f.Cluster, sub.Name), f.Cluster.SameCluster())
 	}
+	// The printed commands lack the flag, so that nobody signs a return by pasting one.
+	if !sub.Done && p.NeedsBringBack() {
+		sub.Next = "This restores something that was removed, so each signer must add --bring-back.\n" + sub.Next
+	}
 	return f.Cluster.Streams.Print(sub, func(w io.Writer) {
 		WritePlan(w, p)
 		fmt.Fprintf(w, "\n%s\n", sub.Next)

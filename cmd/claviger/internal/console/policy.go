@@ -129,6 +129,9 @@ func planProposal(ctx context.Context, r *admin.Reader, history buildmatch.Histo
 		Ends:    plan.Ends,
 		Command: approveCommand(history.Policy.ID, hash, plan.Parsed.AcceptsMany()) + r.Cluster.SameCluster(),
 	}
+	if plan.NeedsBringBack() { // the page shows the warning above the command
+		out.Command += " --bring-back"
+	}
 	for _, text := range plan.Warnings.TextsBeyond(plan.Says) {
 		out.Says = append(out.Says, "WARNING: "+text)
 	}

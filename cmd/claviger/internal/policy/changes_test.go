@@ -53,7 +53,7 @@ func TestEachSignerMustAskForARevokedBuild(t *testing.T) {
 		s.expectExit(0, allow+" --dry-run"+bothKeys, "REVOKED build", "Nothing was signed")
 		s.expectExit(1, allow+" --json"+bothKeys, `"reason":"outdated"`, "REVOKED build", "add --bring-back")
 		var proposed struct{ Statement string }
-		s.failOnError(json.Unmarshal(s.expectExit(0, allow+" --bring-back --json --key alice"), &proposed))
+		s.failOnError(json.Unmarshal(s.expectExit(0, allow+" --bring-back --json --key alice", "each signer must add --bring-back"), &proposed))
 
 		approve := "policy approve acme/shop --key bob --proposal " + proposed.Statement
 		s.expectExit(1, approve, "REVOKED build", "add --bring-back")
