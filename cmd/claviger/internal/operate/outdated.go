@@ -71,7 +71,8 @@ func (a *applier) checkGrants(ctx context.Context, machines []probedMachine) err
 		return nil
 	}
 	refusal := fmt.Errorf("--yes grants no management key, because it may be a REVOKED one from an outdated cluster.yaml:\n%s\n"+
-		"These machines keep all their present keys. If you expect this, run the command without --yes, or add --bring-back",
+		"NO KEY WAS REVOKED on these machines either. If you expect the grants, run the command without --yes, or add --bring-back.\n"+
+		"Keep that flag out of a pipeline, because it also lets a revoked node build return",
 		strings.Join(grants, "\n"))
 	return errors.Join(a.executeRevocations(ctx, a.planRevocations(others)), refusal)
 }
