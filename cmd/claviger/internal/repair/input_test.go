@@ -107,7 +107,7 @@ func TestNothingIsSentThatItsJournalLacks(t *testing.T) {
 		s.mustRun("cluster team early --member alice.pub --key operator")
 		for _, c := range []struct{ journal, command, thenSays string }{
 			{"alice.journal", s.allowCommand("new") + bothKeys, "applied"},
-			{"alice.journal", "secret put acme/shop/db --file alice.pub" + bothKeys, "version 1"},
+			{"alice.journal", "secret put acme/shop/db --file alice.pub" + bothKeys, "The secret is stored"},
 			{"operator.journal", "cluster team late --member alice.pub --key operator", "accepted"},
 		} {
 			panicOnError(os.Rename(c.journal, "saved"))
