@@ -33,6 +33,8 @@ type clusterCase struct {
 	Machines string `json:"machines,omitempty"`
 	// Recoveries is how often the cluster was recovered before it was stored.
 	Recoveries int `json:"recoveries,omitempty"`
+	// PlannedStop says that the recovery must close no policy, so nobody runs a repair. Recordings have it from 0.15.0 on.
+	PlannedStop bool `json:"planned_stop,omitempty"`
 	// Resumes says that the cluster goes on in its epoch, as that of 'claviger dev' does since 55ffa48.
 	Resumes bool `json:"resumes,omitempty"`
 	// Report has members that 'claviger cluster recover inspect' must print.
@@ -144,6 +146,11 @@ func (s *site) recoverCluster(want *clusterCase) error {
 	if !s.has("operator.key.journal") { // such a key cannot tell whether the disks of a planned stop were used before
 		approve = append(approve, "--accept-lost-entries")
 	}
+	if s.has(withoutExceptions) {
+		if err := s.refuseLostExceptions(approve); err != nil {
+			return err
+		}
+	}
 	var read struct {
 		Statement string `json:"statement_sha256"`
 	}
@@ -162,6 +169,9 @@ func (s *site) recoverCluster(want *clusterCase) error {
 	}
 	if err := s.allVote("b"); err != nil {
 		return err
+	}
+	if want.PlannedStop {
+		return nil
 	}
 	return s.reopenPolicies()
 }

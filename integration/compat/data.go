@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -141,6 +142,11 @@ func (c *checker) checkRelease(release string, newest bool) {
 		default:
 			c.checkCluster(filepath.Join(dir, more.dir), name, newest)
 		}
+	}
+	if stored(stoppedFolder) && !*quick {
+		seen := maps.Clone(c.seen) // json.txt must have only fields that -quick sees too
+		c.checkCluster(filepath.Join(dir, stoppedFolder), "data "+release+" clean shutdown during a repair", newest)
+		c.seen = seen
 	}
 }
 

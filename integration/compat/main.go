@@ -42,7 +42,7 @@ type checker struct {
 	failed   int
 }
 
-var quick = flag.Bool("quick", false, "open only the oldest and the newest recording")
+var quick = flag.Bool("quick", false, "open only the oldest and the newest recording, and leave out the folder "+stoppedFolder)
 
 func main() {
 	root := flag.String("root", "", "checkout of the project")

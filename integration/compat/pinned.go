@@ -47,7 +47,7 @@ func (s *site) recordSealedData(want *clusterCase) error {
 		return err
 	}
 	want.About = "a program with a pin, and an agent, have sealed data before and after a recovery"
-	if err := errors.Join(s.rememberSealedData(want), s.rememberStates(want), s.keepTokens(want), s.keepMinimums(want)); err != nil {
+	if err := errors.Join(s.rememberSealedData(want), s.rememberStates(want), s.rememberPairs(want), s.keepTokens(want), s.keepMinimums(want)); err != nil {
 		return err
 	}
 	s.end(true, sealAgent)

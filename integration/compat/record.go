@@ -146,7 +146,7 @@ func (c *checker) recordData(dir string) error {
 // recordedFolders are the parts of a recording that -only can select.
 var recordedFolders = []string{
 	composeFolder, mergedFolder, restoredFolder, "disabled", "recovered", "rotated", "bolt", "file", "remote", "backups", postgresFolder,
-	"snapshot", secondRootFolder, operatorFolder, outdatedFolder, pinnedFolder, adminAPIFolder,
+	"snapshot", secondRootFolder, operatorFolder, outdatedFolder, pinnedFolder, adminAPIFolder, stoppedFolder,
 }
 
 // recordFolders records the wanted folders that dir does not have yet.
@@ -244,6 +244,8 @@ func (s *site) recordCluster(kind, dir string) (err error) {
 		err = errors.Join(s.archiveServer(), s.listInGenesis())
 	case "file":
 		err = s.encryptShares()
+	case stoppedFolder:
+		err = s.prepareCleanShutdowns()
 	}
 	if err != nil {
 		return err
@@ -287,6 +289,8 @@ func (s *site) recordCluster(kind, dir string) (err error) {
 		err = s.recordSealedData(want)
 	case adminAPIFolder:
 		err = s.recordAdminAPI(want)
+	case stoppedFolder:
+		err = s.recordStopped(want)
 	}
 	if err != nil {
 		return err
@@ -423,6 +427,7 @@ func (s *site) changePolicy(want *clusterCase) error {
 // plannedStop ends the epoch and waits for the nodes' final checkpoints.
 func (s *site) plannedStop(want *clusterCase) error {
 	want.About, want.Fate = "stopped by the operators, after a change of the node policy", []string{"--stopped", "all"}
+	want.PlannedStop = true
 	if err := s.claviger(nil, "cluster", "stop", "--sim", "world.json", "--key", "operator.key"); err != nil {
 		return err
 	}

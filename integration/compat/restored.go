@@ -46,6 +46,9 @@ func (s *site) recordRestoredFolder(dir string) error {
 	if err := errors.Join(s.createPolicy(lostPolicy, "1", orders), s.outdateSnapshot(want, g), s.grantAndRevoke()); err != nil {
 		return err
 	}
+	if err := s.proposeNew("alice", withheldPolicy, "--dns", withheldName); err != nil {
+		return err
+	}
 	s.stop(false)
 	if err := s.remove("disk-*"); err != nil {
 		return err
@@ -60,7 +63,7 @@ func (s *site) recordRestoredFolder(dir string) error {
 	if err := errors.Join(s.copyLostRevocation(want), s.claviger(nil, signed([]string{"repair", reopenedPolicy}, "alice", "bob")...)); err != nil {
 		return err
 	}
-	if err := errors.Join(s.keepClosing(want), s.keepLists(want), s.stopAllBut("a")); err != nil {
+	if err := errors.Join(s.keepWithheldName(want), s.keepClosing(want), s.keepLists(want), s.stopAllBut("a")); err != nil {
 		return err
 	}
 	// Only the lone voter has this statement.

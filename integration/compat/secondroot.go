@@ -101,6 +101,11 @@ func (s *site) copyDisks(readings []reading) (problems []string) {
 	return problems
 }
 
+// fakeMapper returns the variable with which a command finds the stand-in for the device mapper.
+func (s *site) fakeMapper() string {
+	return "PATH=" + filepath.Join(s.c.root, "internal/testing/fakemapper")
+}
+
 // copyDisk gives a recorded disk some data, and copies it to a new one. A script stands in for the device mapper, so no sector is
 // encrypted. The new disk must have the data, the same key name and policy, and the newest key version.
 func (s *site) copyDisk(test reading) error {
@@ -115,8 +120,7 @@ func (s *site) copyDisk(test reading) error {
 	if err := errors.Join(os.WriteFile(s.path(earlier), before, 0o600), os.WriteFile(s.path(next), make([]byte, diskSize), 0o600)); err != nil {
 		return err
 	}
-	path := "PATH=" + filepath.Join(s.c.root, "internal/testing/fakemapper")
-	format := []string{path, filepath.Join(s.bin, "claviger"), "disk", "format", "--no-integrity-unsafe", "--previous", earlier, next}
+	format := []string{s.fakeMapper(), filepath.Join(s.bin, "claviger"), "disk", "format", "--no-integrity-unsafe", "--previous", earlier, next}
 	if _, err := s.c.output(s.dir, nil, "env", append(format, nameAndFlags...)...); err != nil {
 		return err
 	}

@@ -344,6 +344,9 @@ func (s *site) claviger(into any, args ...string) error {
 //	agent-state NAME     does the same through the agent, also with a text
 //	guest-state FLAGS    does the same for the state of a guest
 //	guest-receipt FLAGS  presents the newest blob of that state after a restore
+//	pairs VERSION        uses that program's key pairs, with the files of a key version
+//	agent-pairs VERSION  does the same through the agent
+//	copied-disk FLAGS    opens a guest's disk and its copy
 func (s *site) ask(args ...string) (said map[string]any, err error) {
 	switch args[0] {
 	case "run":
@@ -382,6 +385,12 @@ func (s *site) ask(args ...string) (said map[string]any, err error) {
 		return s.readGuestState(args[1:])
 	case "guest-receipt":
 		return nil, s.presentGuestState(args[1:])
+	case "pairs":
+		return s.usePairs(args[1])
+	case "agent-pairs":
+		return s.usePairsWithAgent(args[1])
+	case "copied-disk":
+		return nil, s.openCopiedDisk(args[1:])
 	}
 	err = s.claviger(&said, args...)
 	return said, err

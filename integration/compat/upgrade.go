@@ -13,14 +13,33 @@ import (
 
 // This file follows docs/how-to/upgrading.md, from the previous release to the checkout.
 
+// lastWithoutChecks is the last release whose clusters accept overdue firmware and weak constraints without an exception.
+const lastWithoutChecks = "0.14.0"
+
 // replaceHook asks the check to restart a node, as a provider would.
 const replaceHook = "#!/bin/sh\ntouch \"../replace-$1\"\n"
 
 // refusedLine matches the line for a weak constraint in the status.
 var refusedLine = regexp.MustCompile(`\{constraint: "[^"]+", policy: `)
 
-// upgradeWithApply upgrades a cluster whose two workloads have keys without a policy. The operator prepares an exception for the one
-// on TDX, and forgets the one on SEV-SNP.
+// upgradeNodesWithApply upgrades a cluster of a release after lastWithoutChecks.
+func (s *site) upgradeNodesWithApply(old string) error {
+	now := s.bin
+	s.bin = old
+	var want clusterCase
+	if err := errors.Join(s.bootstrapOverNetwork(), s.handOut(&want)); err != nil {
+		return fmt.Errorf("old nodes: %w", err)
+	}
+	s.bin = now
+	if err := errors.Join(s.pinNextImage(), s.applyAndReplaceNodes(), s.requireGrade("healthy")); err != nil {
+		return err
+	}
+	want.Resumes = true
+	return asError(s.compareKeys(&want))
+}
+
+// upgradeWithApply upgrades a cluster of lastWithoutChecks, whose two workloads have keys without a policy. The operator prepares an
+// exception for the one on TDX, and forgets the one on SEV-SNP.
 func (s *site) upgradeWithApply(old string) error {
 	now := s.bin
 	s.bin = old
@@ -156,8 +175,8 @@ func (s *site) endUpgradeByHand() error {
 		return err
 	}
 	return errors.Join(
-		os.WriteFile(s.path("exceptions.yaml"), []byte("exceptions: {}\n"), 0o600),
-		s.claviger(nil, signed([]string{"cluster", "machines", "--exceptions", "exceptions.yaml"}, "operator.key")...),
+		os.WriteFile(s.path(exceptionsFile), []byte("exceptions: {}\n"), 0o600),
+		s.claviger(nil, signExceptionsFile("operator.key")...),
 		s.requireGrade("healthy"),
 	)
 }

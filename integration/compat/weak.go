@@ -13,7 +13,15 @@ import (
 // Releases up to 0.14.0 gave keys to VMs without a policy, under constraints that are weak. A cluster now serves these only through a
 // policy that its operators name, as docs/how-to/handover.md describes.
 
-const weakPolicy = "weak/orders"
+const (
+	weakPolicy     = "weak/orders"
+	exceptionsFile = "exceptions.yaml"
+)
+
+// signExceptionsFile is the command with which an operator signs exceptionsFile.
+func signExceptionsFile(operator string) []string {
+	return signed([]string{"cluster", "machines", "--exceptions", exceptionsFile}, operator)
+}
 
 var weakKinds = append([]string{"tdx"}, otherKinds...)
 
@@ -84,10 +92,10 @@ func (s *site) serveWeakKeys(want *clusterCase) error {
 	}
 	return errors.Join(
 		os.WriteFile(s.path("weak.yaml"), document, 0o600),
-		os.WriteFile(s.path("exceptions.yaml"), []byte("exceptions:\n  constraints:\n"+lines), 0o600),
+		os.WriteFile(s.path(exceptionsFile), []byte("exceptions:\n  constraints:\n"+lines), 0o600),
 		s.claviger(nil, signed([]string{"cluster", "team", "weak", "--member", "heir.pub"}, operator)...),
 		s.claviger(nil, signed([]string{"policy", "propose", "weak.yaml"}, "heir")...),
-		s.claviger(nil, signed([]string{"cluster", "machines", "--exceptions", "exceptions.yaml"}, operator)...),
+		s.claviger(nil, signExceptionsFile(operator)...),
 	)
 }
 

@@ -1,7 +1,8 @@
 // Command ledger uses the root package as a user's program does. A recording has a copy of this file, beside its pin.
 //
-//	ledger seal VERSION   writes a blob and a stream, with the version in their file names
+//	ledger seal VERSION   writes a blob, a stream and the files of its key pairs, with the version in their file names
 //	ledger open VERSION   opens both, the agent's blob and an age file, and prints them as JSON, with the key "db" of that version
+//	ledger pairs VERSION  decrypts that version's file, and prints it with a new signature, the JWK Set and the recipient
 //	ledger token AUDIENCE CHALLENGE DATA
 //	ledger stream FILE        prints the hash of a stream's plaintext
 //	ledger update NAME TEXT   appends to the state in NAME.state
@@ -49,7 +50,9 @@ func run(verb string, args []string) error {
 	defer keys.Close()
 	switch verb {
 	case "seal":
-		return errors.Join(sealBlob(ctx, keys, args[0]), sealStream(ctx, keys, args[0]))
+		return errors.Join(sealBlob(ctx, keys, args[0]), sealStream(ctx, keys, args[0]), writePairFiles(ctx, keys, args[0]))
+	case "pairs":
+		return printPairs(ctx, keys, args[0])
 	case "token":
 		token, err := keys.Token(ctx, args[0], args[1], []byte(args[2]))
 		fmt.Print(token)
@@ -132,6 +135,37 @@ func decryptAgeFile(ctx context.Context, keys *claviger.Keys, version string) ([
 		return nil, err
 	}
 	return io.ReadAll(r)
+}
+
+func writePairFiles(ctx context.Context, keys *claviger.Keys, version string) error {
+	file, encryptErr := keys.Encrypt(ctx, "inbox", []byte("encrypted to the pair of version "+version))
+	recipient, recipientErr := keys.Recipient(ctx, "inbox")
+	jws, signErr := keys.Sign(ctx, "receipts", []byte(`{"version":`+version+`}`))
+	return errors.Join(encryptErr, recipientErr, signErr,
+		os.WriteFile(version+".pair-age", file, 0o600),
+		os.WriteFile(version+".recipient", []byte(recipient), 0o600),
+		os.WriteFile(version+".jws", []byte(jws), 0o600),
+	)
+}
+
+func printPairs(ctx context.Context, keys *claviger.Keys, version string) error {
+	file, err := os.ReadFile(version + ".pair-age")
+	if err != nil {
+		return err
+	}
+	plaintext, decryptErr := keys.Decrypt(ctx, "inbox", file)
+	recipient, recipientErr := keys.Recipient(ctx, "inbox")
+	jws, signErr := keys.Sign(ctx, "receipts", []byte(`{"order":7}`))
+	jwks, jwksErr := keys.JWKS(ctx, "receipts")
+	if err := errors.Join(decryptErr, recipientErr, signErr, jwksErr); err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(map[string]any{
+		"plaintext": string(plaintext),
+		"recipient": recipient,
+		"jws":       jws,
+		"jwks":      json.RawMessage(jwks),
+	})
 }
 
 func sealStream(ctx context.Context, keys *claviger.Keys, version string) error {
