@@ -20,7 +20,7 @@ const (
 
 	firmwareExceptions = "firmware: {nodes: {tdx: 2025-05-14}, workloads: {sgx: 2024-11-13, snp: 2025-03-05}}"
 	// withoutExceptions is machinesFile without the exceptions that the operator's journal has.
-	withoutExceptions = "no-exceptions.txt"
+	withoutExceptions = "incomplete.txt"
 
 	halfRepaired = "weak/half-repaired" // only one of its two approvers runs the repair
 	awaitsWriter = "acme/awaits-writer"
@@ -213,8 +213,8 @@ func (s *site) keepWithheldName(want *clusterCase) error {
 	return s.keepReadings(want, reading{Of: ofDNSNames, Args: signed([]string{"cluster", "rights", "acme"}), Want: object{"dns_names": names}})
 }
 
-// revokeAMDIssuer shows the leader a list that revokes the issuer of all simulated AMD machines. The world's own lists never name
-// that issuer, so a later build refuses these machines only if the cluster remembers it.
+// revokeAMDIssuer shows the leader an older list that revokes the issuer of all simulated AMD machines. The world's own lists never name
+// that issuer, and the cluster keeps the newer list. So it refuses these machines only if it remembers the issuer.
 func (s *site) revokeAMDIssuer(want *clusterCase) error {
 	quote := signed(append([]string{"sim", "quote", "--out", "snp.bin"}, on("snp")...))
 	if err := errors.Join(s.claviger(nil, quote...), s.runProbe("bundles", "-revoke-amd", s.dir, "snp")); err != nil {
