@@ -55,6 +55,10 @@ func (s *site) rotateAfterRecovery(want *clusterCase) error {
 	if err := s.recoverOnce(want); err != nil {
 		return err
 	}
+	// After a loss, a rotated policy gets no new key name without this.
+	if err := s.claviger(nil, signed([]string{"repair", shop, "acme/" + appFolder, "--all-started"}, "alice", "bob")...); err != nil {
+		return err
+	}
 	if err := errors.Join(s.startApp("laptop"), s.claviger(nil, rotation(shop)...), s.rotate("acme/"+appFolder, "app"), useKeys("after")); err != nil {
 		return err
 	}

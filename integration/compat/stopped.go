@@ -40,7 +40,6 @@ func (s *site) prepareCleanShutdowns() error {
 func (s *site) recordStopped(want *clusterCase) error {
 	want.About = "shut down cleanly in the middle of a repair, recovered, and shut down again"
 	weakKey := keyCase{Args: slices.Concat([]string{"derive"}, on("tdx"), []string{"--name", "db", "--purpose", "aes-256"})}
-	deriveWeak := signed(slices.Concat([]string{"key"}, weakKey.Args, []string{"--generation", "1"}))
 	if err := s.team(); err != nil {
 		return err
 	}
@@ -51,7 +50,7 @@ func (s *site) recordStopped(want *clusterCase) error {
 	if _, err := s.functionsOfPolicy(want); err != nil {
 		return err
 	}
-	if err := errors.Join(s.signExceptions(want, weakKey), s.remember(want, ofExceptions, []string{"key"}, deriveWeak...)); err != nil {
+	if err := errors.Join(s.signExceptions(want, weakKey), s.remember(want, ofExceptions, []string{"key"}, weakKey.command()...)); err != nil {
 		return err
 	}
 	if err := errors.Join(s.createPoliciesOfHeir(), s.recoverInPlace(want)); err != nil {
@@ -213,8 +212,8 @@ func (s *site) keepWithheldName(want *clusterCase) error {
 	return s.keepReadings(want, reading{Of: ofDNSNames, Args: signed([]string{"cluster", "rights", "acme"}), Want: object{"dns_names": names}})
 }
 
-// revokeAMDIssuer shows the leader an older list that revokes the issuer of all simulated AMD machines. The world's own lists never name
-// that issuer, and the cluster keeps the newer list. So it refuses these machines only if it remembers the issuer.
+// revokeAMDIssuer shows the leader an older list that revokes the issuer of all simulated AMD machines. The cluster keeps its newer
+// list, which lacks that issuer. So it refuses these machines only if it remembers the issuer.
 func (s *site) revokeAMDIssuer(want *clusterCase) error {
 	quote := signed(append([]string{"sim", "quote", "--out", "snp.bin"}, on("snp")...))
 	if err := errors.Join(s.claviger(nil, quote...), s.runProbe("bundles", "-revoke-amd", s.dir, "snp")); err != nil {
@@ -224,12 +223,16 @@ func (s *site) revokeAMDIssuer(want *clusterCase) error {
 	if err := s.refused(signed([]string{"attest", "--quote", "snp.bin", "--bundle", "snp.json", "--endpoint", leader})...); err != nil {
 		return err
 	}
-	revoked := reading{Of: "a revoked issuer of AMD's", Refused: true, Want: object{"code": "evidence_refused"}}
-	revoked.Args = signed(slices.Concat([]string{"key"}, want.Keys[slices.IndexFunc(want.Keys, keyCase.isOnAMD)].Args, []string{"--generation", "1"}))
-	want.Readings = append(want.Readings, revoked)
+	derive := want.Keys[slices.IndexFunc(want.Keys, keyCase.isOnAMD)].command()
+	want.Readings = append(want.Readings, reading{Of: "a revoked issuer of AMD's", Args: derive, Refused: true, Want: object{"code": "evidence_refused"}})
 	want.Keys = slices.DeleteFunc(want.Keys, keyCase.isOnAMD)
 	// A new node policy makes the leader replicate what it has seen.
 	return errors.Join(s.claviger(nil, signed([]string{"cluster", "policy", "--renew"}, "operator.key")...), s.remove("snp.bin", "snp.json"))
+}
+
+// command asks for the key under the first root.
+func (k keyCase) command() []string {
+	return signed(slices.Concat([]string{"key"}, k.Args, []string{"--generation", "1"}))
 }
 
 func (k keyCase) isOnAMD() bool { return strings.HasSuffix(k.kind(), "snp") }

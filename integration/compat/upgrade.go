@@ -34,7 +34,7 @@ func (s *site) upgradeNodesWithApply(old string) error {
 	if err := errors.Join(s.pinNextImage(), s.applyAndReplaceNodes(), s.requireGrade("healthy")); err != nil {
 		return err
 	}
-	want.Resumes = true
+	want.Resumes = true // the epoch goes on
 	return asError(s.compareKeys(&want))
 }
 
