@@ -244,7 +244,9 @@ func (s *site) deployAfterLoss(want *clusterCase) error {
 		return err
 	}
 	const folder = "passwords-ahead"
-	raise := func(raw []byte) []byte { return bytes.Replace(raw, []byte(`"min_epoch": 2`), []byte(`"min_epoch": 9`), 1) }
+	raise := func(raw []byte) []byte {
+		return bytes.Replace(raw, []byte(`"min_epoch": 2`), []byte(`"min_epoch": 9`), 1)
+	}
 	if err := errors.Join(copyTree(s.path(folder), s.path("passwords")), s.editFiles(raise, folder+"/deployment.json")); err != nil {
 		return err
 	}
