@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/keyedlock"
+	"github.com/claviger/claviger/internal/keypair"
 	"github.com/claviger/claviger/internal/workload/blobs"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -152,15 +153,23 @@ func (k *Keys) Key(ctx context.Context, name string, version uint64) ([]byte, er
 
 // Identity implements claviger.Keys.Identity.
 func (k *Keys) Identity(ctx context.Context, name string, version uint64) (age.Identity, error) {
-	identity, err := k.PrintableIdentity(ctx, name, version)
+	identity, err := k.numberedIdentity(ctx, name, version)
 	if err != nil {
 		return nil, err
 	}
 	return hiddenIdentity(identity.Unwrap), nil
 }
 
-// PrintableIdentity is like Identity, for the agent, whose clients need the private key as text.
+// PrintableIdentity is like Identity, for the agent, whose clients need the private key as text. It takes only the names that Decrypt
+// takes, because an address would silently name another pair.
 func (k *Keys) PrintableIdentity(ctx context.Context, name string, version uint64) (*age.X25519Identity, error) {
+	if err := keypair.CheckName(name); err != nil {
+		return nil, withKind(ErrConfig, err)
+	}
+	return k.numberedIdentity(ctx, name, version)
+}
+
+func (k *Keys) numberedIdentity(ctx context.Context, name string, version uint64) (*age.X25519Identity, error) {
 	key, err := k.numberedKey(ctx, name, "age", version)
 	if err != nil {
 		return nil, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/claviger/claviger/enclave/seal"
-	"github.com/claviger/claviger/internal/keypair"
 )
 
 func (s *Server) sign(ctx context.Context, c *call) ([]byte, error) {
@@ -36,10 +35,6 @@ func (s *Server) awaitDecrypting(ctx context.Context, c *call) error {
 }
 
 func (s *Server) identity(ctx context.Context, c *call) ([]byte, error) {
-	// Go's Identity takes any name, so an address would silently name another pair.
-	if err := keypair.CheckName(c.item); err != nil {
-		return nil, refusalf(codeBadRequest, "%v", err)
-	}
 	identity, err := c.keys.PrintableIdentity(ctx, c.item, c.number)
 	if err != nil {
 		return nil, err
