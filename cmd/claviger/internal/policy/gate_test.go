@@ -65,7 +65,7 @@ func TestAllowSetsTheFirstFirmwareRequirement(t *testing.T) {
 		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
 		s.expectExit(2, "policy allow acme/shop "+buildOf("new")+" --accept-tcb=", "is empty")
 		s.expectExit(2, "policy allow acme/shop "+buildOf("new")+" --accept-tcb Patched", "not an acceptable status")
-		s.expectExit(0, "policy allow acme/shop "+buildOf("new")+patched+bothKeys, "SWHardeningNeeded")
+		s.expectExit(0, "policy allow acme/shop "+buildOf("unlisted")+patched+bothKeys, "SWHardeningNeeded")
 		s.expectExit(0, "policy allow acme/shop "+buildOf("next")+patched, "SWHardeningNeeded")
 		s.expectExit(0, "policy allow acme/shop "+buildOf("next"), "SWHardeningNeeded")
 	})
