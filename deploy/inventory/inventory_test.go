@@ -96,7 +96,7 @@ func TestIncompleteInputsAreRefused(t *testing.T) {
 		"components is missing":     writeLicenceArchive(t, ""),
 		"does not have four fields": writeLicenceArchive(t, "zlib 1.3\n"),
 		"licenses/expat is missing": writeLicenceArchive(t, strings.ReplaceAll(zlibRow, "zlib", "expat")),
-		"ego-go version":            writeFile(t, "toolchain", []byte("v1.0.0 go1.18\n")),
+		"ego-go version":            writeFile(t, "toolchain", []byte("v1.0.0 1.18\n")),
 		"could not read Go build":   writeFile(t, "program", []byte("#!/bin/sh\n")),
 	} {
 		_, err := takeInventory([]string{input})

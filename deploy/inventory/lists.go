@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"go/version"
 	"io"
 	"os"
 	"strings"
@@ -98,20 +99,16 @@ func readPackageLock(path string) (found []component, err error) {
 	return found, nil
 }
 
-// readEGoToolchain reads a file with the versions of EGo and of its Go. EGo's module does not name that Go, so this
-// fails after an update of the module until somebody has looked it up.
+// readEGoToolchain reads a file with the versions of EGo and of its Go. They are those of the package that builds
+// enclaves, and independent of the version of EGo's module in go.mod.
 func readEGoToolchain(path string) ([]component, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	required, err := runGo("list", "-m", "-f", "{{.Version}}", "github.com/edgelesssys/ego")
-	if err != nil {
-		return nil, err
-	}
 	fields := strings.Fields(string(content))
-	if len(fields) != 2 || fields[0] != required[0] {
-		return nil, fmt.Errorf("want go.mod's version of EGo, %s, and then the Go that 'ego-go version' names", required[0])
+	if len(fields) != 2 || !strings.HasPrefix(fields[0], "v") || !version.IsValid(fields[1]) {
+		return nil, errors.New("want EGo's release tag, and then the Go that 'ego-go version' names")
 	}
 	c := goComponent(fields[1])
 	c.remark = "The Go with which EGo " + fields[0] + " compiles SGX enclaves."

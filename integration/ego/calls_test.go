@@ -40,8 +40,8 @@ type answer struct {
 
 var pass = answer{pass: true}
 
-// supportedCalls lists the system calls of EGo 1.9, grouped by the source file that dispatches them. EGo returns ENOSYS for all others.
-// The sources are those of edgelessrt, and of openenclave e2da405b with edgelessrt's 3rdparty/openenclave/ert.patch.
+// supportedCalls lists the system calls of EGo 1.11, grouped by the source file that dispatches them. EGo returns ENOSYS for all others.
+// The sources are those of edgelessrt, and of openenclave ae8ea3c8 with edgelessrt's 3rdparty/openenclave/ert.patch.
 var supportedCalls = mergeCalls(
 	// edgelessrt, src/ert/libc/syscalls.c: the calls that the C library needs. Only enclave memory can be mapped (src/ert/libc/mman.c).
 	calls{

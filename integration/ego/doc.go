@@ -29,6 +29,7 @@
 //   - EGo's os.RemoveAll, which works by path. For stock Go's, a guest may open directories and remove names relative to an open
 //     directory, which EGo refuses. TestNoCallsRelativeToADirectory makes sure that the product has no other use for that.
 //   - The computation of MRENCLAVE, and EGo's runtime in a bundle. testdata/tools/ego says what it imitates of EGo's command.
+//   - EGo's version of Go. Guests are compiled with that of the test.
 //   - Name lookups. EGo's C library makes them, and each holds a thread: the function host has four at a time.
 //   - What it costs to leave an enclave, and all that hardware does. Nothing here has run in an enclave.
 //

@@ -58,6 +58,15 @@ func TestGuideCountsItsCommands(t *testing.T) {
 	}
 }
 
+func TestGuideInstallsTheEGoThatBuildRequires(t *testing.T) {
+	t.Parallel()
+	tag, _, _ := strings.Cut(readSource(t, "deploy/ego/toolchain"), " ")
+	download := fmt.Sprintf("/releases/download/%s/ego_%s_amd64_", tag, strings.TrimPrefix(tag, "v"))
+	if !strings.Contains(readSource(t, guidePage), download) {
+		t.Errorf("%s lacks %s", guidePage, download)
+	}
+}
+
 // Under EGo, a panic and a full heap end a daemon with exit code 2.
 func TestUnitsRestartACrashedDaemon(t *testing.T) {
 	t.Parallel()

@@ -53,7 +53,7 @@ func TestBuildGivesOneMRENCLAVEInEveryFolder(t *testing.T) {
 	}
 
 	// This shows that the stand-in would reveal a script that signs from outside.
-	if w.typeCommand("ego sign "+nodeFolder+"/enclave.json >/dev/null; ego uniqueid "+nodeFolder+"/clavigerd") == want {
+	if w.typeCommand("exec 2>/dev/null; ego sign "+nodeFolder+"/enclave.json >/dev/null; ego uniqueid "+nodeFolder+"/clavigerd") == want {
 		t.Error("the stand-in for EGo ignores the folder in the argument of 'ego sign'")
 	}
 }
@@ -80,6 +80,22 @@ func TestBuildRefusesAnAbsoluteReplacement(t *testing.T) {
 	w.writeFile("orders/enclave.json", `{"exe": "orders"}`)
 	w.writeFile("orders/go.mod", "module orders\n\nreplace github.com/claviger/claviger => /home/alice/claviger\n")
 	w.expectFailure("claviger/deploy/ego/build orders", "absolute path")
+}
+
+func TestBuildRefusesAnOlderEGo(t *testing.T) {
+	t.Parallel()
+	w := newScriptWorkstation(t)
+	w.typeCommand("EGO_VERSION=1.100.0 EGO_GO_VERSION=1.27.10 " + buildNode)
+	for setting, want := range map[string]string{
+		"EGO_VERSION=1.9.0":     "ego has version 1.9.0",
+		"EGO_VERSION=1.11.0":    "ego has version 1.11.0", // it has the same Go, but an older Open Enclave
+		"EGO_VERSION=none":      "ego is missing, or names no version",
+		"EGO_GO_VERSION=1.26.1": "ego-go has version 1.26.1",
+	} {
+		w.expectFailure(setting+" "+buildNode, want)
+	}
+	w.expectFailure(installNode, "not a signed enclave")
+	w.checkNothingIsInstalled()
 }
 
 func TestUnsignedBuildIsNeverInstalled(t *testing.T) {
