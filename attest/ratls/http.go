@@ -70,7 +70,7 @@ func ConfigureServer(s *http.Server) {
 }
 
 // limitWaitForPreface applies s.ReadHeaderTimeout while the server waits to see whether a channel begins with the HTTP/2 preface.
-// Before Go 1.26.6, and so under EGo, net/http waits forever (GO-2026-6089).
+// Before Go 1.26.6, and so under EGo 1.9, net/http waits forever (GO-2026-6089).
 func limitWaitForPreface(s *http.Server) {
 	existing := s.ConnState
 	s.ConnState = func(c net.Conn, state http.ConnState) {

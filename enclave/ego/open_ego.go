@@ -32,7 +32,8 @@ func (edgeless) RemoteReport(reportData []byte) ([]byte, error) {
 func (edgeless) LocalReport() ([]byte, error) { return enclave.GetLocalReport(nil, nil) }
 
 // UniqueSealKey requests the key without a random key id, because SealingKey has nowhere to store one. So an enclave always
-// gets the same key on the same processor.
+// gets the same key on the same processor. EGo's module has no such function from v1.11 on, so go.mod stays at v1.9.0. The check that
+// v1.11 adds to GetSealKey is not needed here, because no part of the key request comes from the host.
 func (edgeless) UniqueSealKey() ([]byte, error) {
 	key, _, err := enclave.GetUniqueSealKey()
 	return key, err

@@ -4,7 +4,7 @@
 // (GO-2026-4870). No deadline ends that wait, so the connection would keep its memory and its handshake slot forever.
 // crypto/tls writes the reply first, and returns before the second lock if that write fails. So the connection below TLS refuses it.
 //
-// Go's TLS clients never ask for a key update. Remove this package when EGo has a later Go.
+// Go's TLS clients never ask for a key update. Remove this package when go.mod requires a later Go.
 package keyupdate
 
 import (

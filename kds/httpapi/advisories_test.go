@@ -30,7 +30,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// These tests cover advisories of the Go in EGo; see docs/reference/advisories.md. A later Go passes them without our defences,
+// These tests cover advisories of the Go in EGo 1.9; see docs/reference/advisories.md. A later Go passes them without our defences,
 // so '.ci/release ego' also runs them with that version.
 
 // closeTimeout is how long a test waits for a server to close a connection, before it fails.
