@@ -17,7 +17,7 @@ func Command(s *cli.Streams) *cobra.Command {
 unified kernel image or a plain kernel. The files must be byte-for-byte identical to those that the machine boots.
 
   --kind tdx    MRTD from the firmware; RTMR1 and RTMR2 from the image. The firmware starts it from --disk, or gets it from QEMU's -kernel.
-                RTMR0 from --machine-log and --machine-memory, or as given with --rtmr0
+                RTMR0 from --machine-log and --machine-memory, or as given with --rtmr0. Your own server needs -kernel and EDK2 2025.11 or later
   --kind snp    the launch measurement from firmware, image and processors, with QEMU's kernel-hashes=on. The supplied images are refused
   --kind azure  PCRs of the virtual TPM for a unified kernel image on --disk
   --kind nitro-tpm
@@ -40,7 +40,7 @@ An event log is not authenticated. Only evidence proves the values of the regist
 Exit code 0 means that no register differs.`,
 		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd --machine-log CCEL --machine-memory 4096
   claviger measure node.efi --kind nitro-tpm
-  claviger measure vmlinuz --kind snp --firmware OVMF.amdsev.fd --initrd initrd.img --cmdline 'console=ttyS0' --vcpus 4 --cpu EPYC-Milan
+  claviger measure vmlinuz --kind snp --firmware OVMF.amdsev.fd --initrd initrd.img --cmdline 'console=ttyS0' --vcpus 4 --cpu EPYC-Genoa
   claviger measure --kind azure --disk disk.raw --secure-boot --partition hd0,gpt1=/mnt --partition hd0,gpt15=/mnt/boot/efi \
     --known 'fwsetup --is-supported=0'
   claviger measure --log CCEL --good-log CCEL.before

@@ -24,13 +24,17 @@ import (
 const (
 	diskWarning = "EDK2 can start a kernel of the host without measuring it, and that kernel can imitate a boot from a disk. " +
 		"On your own server, use EDK2 2025.11 or later, start a unified kernel image with QEMU's -kernel, and measure it without --disk"
+	kernelWarning = "the firmware must be EDK2 2025.11 or later, and this command cannot tell that from the file. " +
+		"With an earlier version, the host can imitate this boot and obtain the keys"
 	hashesWarning = "only EDK2's build AmdSevX64 checks the hashes of the kernel, and this command cannot always tell the build. " +
 		"Use that build in version 2024.08 or 2024.11, because earlier and later versions can run unmeasured code from the host. " +
 		"SEV-SNP does not measure the ACPI tables, so the host obtains the keys unless the kernel has no ACPI, or keeps ACPI code out of private memory"
 )
 
 var (
-	errDiskOnQEMU     = errors.New(diskWarning)
+	errDiskOnQEMU  = errors.New(diskWarning)
+	errOldFirmware = errors.New("with firmware from before 2024.11, the host can imitate a boot with -kernel and obtain the keys. " +
+		"Use EDK2 2025.11 or later, and measure it without --old-firmware")
 	errOwnImageOnEPYC = errors.New("SEV-SNP does not measure the ACPI tables, and the kernel of the supplied images runs their code, " +
 		"so the owner of any EPYC machine could obtain the keys. Use TDX, Azure or AWS")
 )
@@ -80,6 +84,8 @@ func (f *Flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		}
 		if f.disk != "" {
 			v.Warning = diskWarning
+		} else if f.firmware != "" {
+			v.Warning = kernelWarning
 		}
 	}
 
@@ -90,13 +96,26 @@ func (f *Flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		v.Unnamed = "it needs MRTD: give the firmware with --firmware"
 		return v, nil
 	}
-	if f.disk != "" && f.machineLog != "" { // only QEMU's logs are understood, so this is not Google Cloud
-		v.Unnamed = errDiskOnQEMU.Error()
+	if err := f.checkNotImitable(); err != nil {
+		v.Unnamed = err.Error()
+		v.Imitable = true
 		v.Warning = ""
 		return v, nil
 	}
 	v.setConstraint(tokens)
 	return v, nil
+}
+
+// checkNotImitable returns an error if the flags describe a TDX boot that the host is known to be able to imitate. An event log of old
+// firmware needs no case, because RTMR0 is computed from it only with --old-firmware.
+func (f *Flags) checkNotImitable() error {
+	switch {
+	case f.disk != "" && f.machineLog != "": // only QEMU's logs are understood, so this is not Google Cloud
+		return errDiskOnQEMU
+	case f.disk == "" && f.oldFirmware:
+		return errOldFirmware
+	}
+	return nil
 }
 
 // measureTDXFirmware adds MRTD to v, and also RTMR0 if --machine-log is given. It returns their constraint tokens.

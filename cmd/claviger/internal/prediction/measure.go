@@ -37,6 +37,7 @@ type view struct {
 	Registers  []register `json:"registers"`
 	Constraint string     `json:"constraint,omitempty"`
 	Unnamed    string     `json:"unnamed,omitempty"`   // why there is no constraint
+	Imitable   bool       `json:"imitable,omitempty"`  // a host can imitate this boot, so the registers serve only for a comparison
 	Policy     string     `json:"policy,omitempty"`    // the matching entry for a policy document
 	Processor  string     `json:"processor,omitempty"` // set if the evidence is from AMD's Milan
 	Warning    string     `json:"warning,omitempty"`   // how a host can produce these values with other code
@@ -98,7 +99,7 @@ func (f *Flags) Register(cmd *cobra.Command) {
 	set.BoolVar(&f.secureBoot, "secure-boot", false, "the machine has Secure Boot")
 	set.BoolVar(&f.oldHost, "old-host", false, "the TDX host runs Intel's patches from before TDX was in Linux; its guests have another MRTD")
 	set.BoolVar(&f.oldFirmware, "old-firmware", false,
-		"the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
+		"the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1, and no constraint without --disk")
 	set.IntVar(&f.cpus, "vcpus", 1, "`number` of virtual processors (SEV-SNP)")
 	cli.Renamed(set, "cpus", "vcpus")
 	set.StringVar(&f.cpu, "cpu", "EPYC-Milan",
@@ -142,6 +143,9 @@ func (f *Flags) Run(s *cli.Streams, cmd *cobra.Command, args []string) error {
 
 	if err := s.Print(v, v.writeText); err != nil {
 		return err
+	}
+	if s.JSON && v.Warning != "" { // the JSON usually goes into a file that nobody reads
+		s.Notice(v.Warning)
 	}
 
 	var differ []string

@@ -112,8 +112,11 @@ func TestFiles(t *testing.T) {
 	if code != cli.ExitDone || len(v.Registers) != 4 || !strings.HasPrefix(v.Constraint, "TD:"+v.Registers[0].Value) || !strings.Contains(v.Policy, v.Registers[3].Value) {
 		t.Errorf("TDX: exit code %d, want 0 and an entry with four registers: %s, %+v", code, stderr, v)
 	}
-	if v.Warning != "" {
-		t.Errorf("TDX without a disk: warning = %q, want none", v.Warning)
+	if !strings.Contains(v.Warning, "EDK2 2025.11") {
+		t.Errorf("TDX without a disk: warning = %q, want the needed version of the firmware", v.Warning)
+	}
+	if !strings.Contains(stderr, "EDK2 2025.11") {
+		t.Errorf("standard error = %q, want the warning, because the guides send the JSON to a file", stderr)
 	}
 }
 
@@ -214,11 +217,16 @@ func simulatedEvidence(t *testing.T, kind enclave.Kind, milan bool) string {
 // The command predicts RTMR0 from a machine's event log. With --acpi, it computes three events from files instead of copying them.
 func TestRTMR0(t *testing.T) {
 	t.Parallel()
-	firmware, log := filepath.Join(t.TempDir(), "OVMF.fd"), recordedFile("qemu-tdx.bin")
+	recorded, err := os.ReadFile(recordedFile("qemu-tdx.bin"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := writeTempFile(t, string(firmwaretest.LogOfNewerFirmware(recorded)))
+	firmware := filepath.Join(t.TempDir(), "OVMF.fd")
 	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"--json", recordedFile("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log, "--old-firmware"}
+	args := []string{"--json", recordedFile("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log}
 	v, _, stderr, code := runMeasure(t, append(args, "--machine-memory", "8192")...)
 	if code != cli.ExitDone || len(v.Registers) != 4 {
 		t.Fatalf("with --machine-log: exit code %d, want 0 and four registers: %s, %+v", code, stderr, v)
@@ -226,8 +234,8 @@ func TestRTMR0(t *testing.T) {
 	if v.Registers[1].Name != "RTMR0" || !strings.Contains(v.Constraint, "RTMR0:"+v.Registers[1].Value) {
 		t.Errorf("second register = %+v, want the RTMR0 of %s", v.Registers[1], v.Constraint)
 	}
-	if len(v.Taken) != 12 || v.Unchecked != nil {
-		t.Errorf("%d events are copied from the log, and %q is unchecked; want 12 and nothing", len(v.Taken), v.Unchecked)
+	if len(v.Taken) != 11 || v.Unchecked != nil {
+		t.Errorf("%d events are copied from the log, and %q is unchecked; want 11 and nothing", len(v.Taken), v.Unchecked)
 	}
 	etc := t.TempDir()
 	for _, name := range []string{"table-loader/raw", "acpi/rsdp/raw", "acpi/tables/raw"} {
@@ -239,8 +247,8 @@ func TestRTMR0(t *testing.T) {
 		}
 	}
 	other, _, stderr, code := runMeasure(t, append(args, "--machine-memory", "8192", "--acpi", etc)...)
-	if code != cli.ExitDone || len(other.Taken) != 9 || len(other.Unchecked) != 1 || other.Registers[1].Value == v.Registers[1].Value {
-		t.Errorf("with --acpi: exit code %d, want 0, 9 copied events, one unchecked assumption and another RTMR0: %s, %+v", code, stderr, other)
+	if code != cli.ExitDone || len(other.Taken) != 8 || len(other.Unchecked) != 1 || other.Registers[1].Value == v.Registers[1].Value {
+		t.Errorf("with --acpi: exit code %d, want 0, 8 copied events, one unchecked assumption and another RTMR0: %s, %+v", code, stderr, other)
 	}
 	if _, _, stderr, code := runMeasure(t, args...); code != cli.ExitUsage || !strings.Contains(stderr, "--machine-memory") {
 		t.Errorf("without --machine-memory: exit code %d, want a usage error that names the flag: %s", code, stderr)

@@ -49,18 +49,17 @@ func NewPlan(s *cli.Streams, args []string, dir, disk string) (*Plan, error) {
 			return nil, err
 		}
 	}
-	if f.machineLog == "" {
-		return p, nil
+	if f.machineLog != "" {
+		log, err := f.readLog(s, f.machineLog)
+		if err != nil {
+			return nil, err
+		}
+		if err := f.checkKindOfBoot(log); err != nil {
+			return nil, err
+		}
 	}
-	log, err := f.readLog(s, f.machineLog)
-	if err != nil {
+	if err := f.checkNotImitable(); err != nil {
 		return nil, err
-	}
-	if err := f.checkKindOfBoot(log); err != nil {
-		return nil, err
-	}
-	if f.disk != "" {
-		return nil, errDiskOnQEMU
 	}
 	return p, nil
 }

@@ -33,6 +33,36 @@ func TestMeasureGivesNoConstraintForUnsafeBoots(t *testing.T) {
 	}
 }
 
+// The host of an old EDK2 can start its own program, which imitates a boot with -kernel.
+func TestOldFirmwareGivesNoConstraintForAKernelBoot(t *testing.T) {
+	t.Parallel()
+	machine := []string{"--kind", "tdx", "--firmware", writeTempFile(t, string(firmwaretest.Image(true))), "--old-firmware"}
+	given := []string{"--rtmr0", strings.Repeat("ab", 48)}
+	fromLog := []string{"--machine-log", recordedFile("qemu-tdx.bin"), "--machine-memory", "8192"}
+	for _, source := range [][]string{given, fromLog} {
+		flags := slices.Concat(machine, source)
+		v, _, stderr, code := runMeasure(t, append([]string{"--json", recordedFile("boot/app.efi")}, flags...)...)
+		if code != cli.ExitDone || len(v.Registers) != 4 {
+			t.Errorf("%s: exit code %d and %d registers, want 0 and four to compare with a machine: %s", source[0], code, len(v.Registers), stderr)
+		}
+		if v.Constraint != "" || v.Policy != "" {
+			t.Errorf("%s: got the constraint %q, want none", source[0], v.Constraint)
+		}
+		if !strings.Contains(v.Unnamed, "2025.11") {
+			t.Errorf("%s: the reason %q does not name the needed version", source[0], v.Unnamed)
+		}
+		if _, err := NewPlan(&cli.Streams{}, flags, ".", "claviger.raw"); err == nil || !strings.Contains(err.Error(), "2025.11") {
+			t.Errorf("plan with %s: got %v, want a refusal before the build", source[0], err)
+		}
+	}
+
+	// Google's firmware measures as the old EDK2 does, and users cannot choose another.
+	onGoogle := slices.Concat(machine, given, []string{"--disk", "claviger.raw"})
+	if _, err := NewPlan(&cli.Streams{}, onGoogle, ".", "claviger.raw"); err != nil {
+		t.Errorf("plan for Google Cloud: %v", err)
+	}
+}
+
 func TestSourceOfRTMR0IsNamed(t *testing.T) {
 	t.Parallel()
 	value := strings.Repeat("ab", 48)
@@ -59,7 +89,7 @@ func TestSourceOfRTMR0IsNamed(t *testing.T) {
 
 func TestMachineLogOfAnotherKindOfBootIsRefused(t *testing.T) {
 	t.Parallel()
-	machine := []string{"--kind", "tdx", "--firmware", writeTempFile(t, string(firmwaretest.Image(true))), "--machine-memory", "4096", "--old-firmware"}
+	machine := []string{"--kind", "tdx", "--firmware", writeTempFile(t, string(firmwaretest.Image(true))), "--machine-memory", "4096"}
 	fromDisk := slices.Concat(machine, []string{"--machine-log", recordedFile("cos-113-tdx.bin")})
 	direct := slices.Concat(machine, []string{"--machine-log", recordedFile("qemu-tdx.bin")})
 	withDisk := []string{"--disk", "claviger.raw"}
