@@ -48,7 +48,7 @@ func newGuideUser(t *testing.T, platform string) *guideUser {
 		)),
 		"vmlinuz": kernel, "initrd.img": "init", "claviger.raw": disk, "disk.raw": disk,
 		"OVMF.fd": firmware, "OVMF.amdsev.fd": firmware, "google.fd": firmware,
-		"CCEL":      readTestData(t, "qemu-tdx.bin"),
+		"CCEL":      string(firmwaretest.LogOfNewerFirmware([]byte(readTestData(t, "qemu-tdx.bin")))),
 		"alice.pub": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIFhmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZm alice\n",
 	} {
 		clitest.Write(t, u.pathOf(name), content)
@@ -108,9 +108,6 @@ func (u *guideUser) computeMeasurements(command string) (m measurements) {
 	args := u.expandArguments(command)
 	if args[0] == "here" {
 		args = append(args, "--machine", "own", "--image", "app", "--kind", u.kind)
-	}
-	if slices.Contains(args, "--machine-log") {
-		args = append(args, "--old-firmware") // the recorded log is from such firmware
 	}
 	u.runJSON(&m, args...)
 	return m
@@ -184,4 +181,24 @@ func (u *guideUser) saveSimulatedMeasurements(names []string) (file string) {
 func (u *guideUser) startNode() string {
 	env := append([]string{"CLAVIGER_MACHINE=a", "CLAVIGER_SIM_KIND=" + u.kind}, u.env...)
 	return startWaitingNode(u.t, env)
+}
+
+// 'cluster init --expected' pins the registers of a file even if it has no constraint, as for Google Cloud. It must not do so for a boot
+// that the host can imitate.
+func TestClusterInitRefusesMeasurementsOfAnImitableBoot(t *testing.T) {
+	t.Parallel()
+	u := newGuideUser(t, onXeon)
+	keys, _ := u.runJSON(new(any), "cluster", "operator-key", "--out", u.pathOf("alice.key"), "--share-key", u.pathOf("alice-share.key"))
+	clitest.Write(t, u.pathOf("alice.txt"), keys)
+	clitest.Write(t, u.pathOf("disk.log"), readTestData(t, "cos-113-tdx.bin"))
+	node := u.startNode()
+	for _, flags := range []string{"--rtmr0 VALUE", "--disk claviger.raw --machine-log disk.log --machine-memory 4096"} {
+		measured, _ := u.runJSON(new(any), u.expandArguments("claviger measure claviger.efi --kind tdx --firmware OVMF.fd --old-firmware "+flags)...)
+		clitest.Write(t, u.pathOf("registers.json"), measured)
+		args := u.expandArguments("claviger cluster init --from-nodes --expected registers.json --operator alice.txt --node " + node)
+		code, _, stderr := runClaviger(t, u.env, append(args, u.pathOf("production"))...)
+		if code == 0 || !strings.Contains(stderr, "EDK2 2025.11") {
+			t.Errorf("after measure %s: exit code %d, want a refusal that names the needed firmware: %s", flags, code, stderr)
+		}
+	}
 }

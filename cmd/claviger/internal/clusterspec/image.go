@@ -110,10 +110,15 @@ func readMeasurements(s *cli.Streams, dir, file string) (map[string]string, erro
 	var output struct {
 		Constraint string
 		Registers  []struct{ Name, Value string }
+		Imitable   bool
+		Unnamed    string // why there is no constraint
 	}
 	err = json.Unmarshal(raw, &output)
 	if err != nil || (len(output.Registers) == 0 && output.Constraint == "") {
 		return nil, cli.Usagef("%s has no measurements; write it with 'claviger measure --json'", file)
+	}
+	if output.Imitable {
+		return nil, cli.Usagef("%s has the measurements of an unsafe boot: %.500s", file, cli.OneLine(output.Unnamed))
 	}
 
 	measured := measurementsOf(output.Constraint)
