@@ -110,7 +110,7 @@ func TestFirstRun(t *testing.T) {
 }
 
 // buildAsThePageSays runs the page's first block in a copy of the last commit, and returns its folder dist. The block needs Debian's
-// packages, so it runs outside of the site.
+// packages, so it runs outside of the site. The page's folder in the home directory becomes dist/first-run.
 func buildAsThePageSays(s *site, block string) string {
 	t := s.t
 	commit := strings.TrimSpace(runOnHost(t, exec.Command("git", "-C", checkout, "rev-parse", "HEAD")))
@@ -119,7 +119,8 @@ func buildAsThePageSays(s *site, block string) string {
 	if built, _ := os.ReadFile(stamp); string(built) != commit+block {
 		must(t, os.RemoveAll(folder))
 		must(t, os.Mkdir(folder, 0o755))
-		cmd := exec.Command("bash", "-euo", "pipefail", "-c", `git -C "$1" archive HEAD | tar -x -C "$2"; cd "$2"; sudo() { "$@"; }`+"\n"+block, "-", checkout, folder)
+		script := strings.ReplaceAll(block, "~/first-run", "dist/first-run")
+		cmd := exec.Command("bash", "-euo", "pipefail", "-c", `git -C "$1" archive HEAD | tar -x -C "$2"; cd "$2"; sudo() { "$@"; }`+"\n"+script, "-", checkout, folder)
 		cmd.Env = append(os.Environ(), "CLAVIGER_IMAGE_TOOLS="+toolsFolder(t))
 		began := time.Now()
 		runOnHost(t, cmd)

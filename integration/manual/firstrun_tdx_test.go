@@ -30,7 +30,7 @@ func TestGoogleGuide(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	u := followTDXGuide(t, "docs/how-to/google.md")
-	u.runUncounted("cat dist/first-run/notes/image.conf", `^disk = /dev/disk/by-id/google-data$`)
+	u.runUncounted("cat first-run/notes/image.conf", `^disk = /dev/disk/by-id/google-data$`)
 	const keptDisk = ` --disk name=notes-data,device-name=data,auto-delete=no --address notes `
 	u.runUncounted("cat calls",
 		`create kds-a --zone \S+-a .*\n.*create kds-b --zone \S+-b .*\n.*create kds-c --zone \S+-c `,
@@ -84,10 +84,10 @@ func TestTDXServerGuide(t *testing.T) {
 		}
 	}
 
-	const inFolder = "rm calls && cd dist/first-run/first && "
+	const inFolder = "rm calls && cd first-run/first && "
 	u.runUncounted(inFolder+"./reboot b 10.71.0.12 node && cat ~/calls", `\Assh .*restart claviger-vm@12$`)
 	u.runUncounted(inFolder+"./replace b 10.71.0.12 node && cat ~/calls", `\Arsync .*/12/\nssh .*restart claviger-vm@12$`)
-	u.runUncounted("cd dist/first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
+	u.runUncounted("cd first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
 }
 
 // If the publication of an update is refused, the guides must run no further command. An interactive shell continues after a failure, and
@@ -159,10 +159,10 @@ func followTDXGuide(t *testing.T, page string) *userShell {
 	if len(revocations) != 1 {
 		t.Fatalf("the page prints %d revocations, want one for the first build:\n%s", len(revocations), printed)
 	}
-	u.runCommand("cd dist/first-run &&" + revocations[0])
+	u.runCommand("cd first-run &&" + revocations[0])
 
 	findValue := regexp.MustCompile(`[0-9a-f]{96}`).FindString
-	document := u.runCommand("claviger policy show acme/notes --document --cluster dist/first-run/first")
+	document := u.runCommand("claviger policy show acme/notes --document --cluster first-run/first")
 	for command, want := range map[string]bool{
 		"claviger cluster node ${NODES##* } | grep '^ *RTMR0'":              true,
 		"claviger measure second.efi --kind tdx | grep ^RTMR2":              true,
@@ -172,8 +172,8 @@ func followTDXGuide(t *testing.T, page string) *userShell {
 			t.Errorf("the policy has the value of %q: %v, want %v\n%s", command, got, want, document)
 		}
 	}
-	u.runUncounted("claviger key versions acme/notes --cluster dist/first-run/first", `^version 1 +disabled`)
-	u.runUncounted("cat dist/first-run/report.json", `"answering"`)
+	u.runUncounted("claviger key versions acme/notes --cluster first-run/first", `^version 1 +disabled`)
+	u.runUncounted("cat first-run/report.json", `"answering"`)
 	return u
 }
 
@@ -184,7 +184,6 @@ func newTDXUser(t *testing.T) *userShell {
 	u.env = []string{"PATH=" + path, "HOME=" + u.dir, "CLAVIGER_SIM=" + filepath.Join(u.dir, "sim/world.json")}
 	checkout := harness.Checkout()
 	u.runUncounted("claviger sim init sim && mkdir -p bin builder deploy examples dist/image")
-	u.runUncounted(fmt.Sprintf("git init -q && cp %q/.gitignore .", checkout)) // which ignores dist, where the guides work
 	u.runUncounted(fmt.Sprintf("cp -r %q/deploy/tdx deploy && cp -r %[1]q/examples/compose examples", checkout))
 	u.runUncounted(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", imagetest.ServeEmptyImage(t)))
 	writeTDXStandIns(u)
