@@ -106,6 +106,27 @@ func TestRestartOfAllNodesIsReported(t *testing.T) {
 	}
 }
 
+// A joiner asks every two seconds. A line for each attempt would bury the one that says what to do.
+func TestRepeatedReasonOfAJoinerIsLoggedOnce(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		a := s.startNodes("a")[0]
+		a.Close()
+		var logged logBuffer
+		cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
+		cfg.Join = []string{a.PeerAddr()}
+		cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
+		s.runNewNode(cfg)
+		time.Sleep(time.Minute)
+		for _, line := range []string{"not admitted", "NO MEMBER ANSWERS"} {
+			if count := strings.Count(logged.String(), line); count != 1 {
+				t.Errorf("the log has %q %d times, want once", line, count)
+			}
+		}
+	})
+}
+
 // Operators look at readiness right after a power cut, before the log warns. They must not be shown a TLS alert.
 func TestReadinessNamesTheRestoreAtOnce(t *testing.T) {
 	t.Parallel()

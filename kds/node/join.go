@@ -56,6 +56,7 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 	var lastErr error
 	started := time.Now()
 	loggedPlatform := false
+	loggedReasons := map[string]string{} // by address; a line for every attempt would bury the advice of setNoMemberAnswers
 	for {
 		allFinal := true  // stays true only if every address refuses for good, so that one bad address from the host cannot end the join
 		var refusal error // the last refusal by a member, which is more useful than a connection error
@@ -76,7 +77,10 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 				lastAnswer = time.Now()
 				refusal = err
 			}
-			j.log.Info("not admitted", "via", addr, "reason", err)
+			if reason := err.Error(); reason != loggedReasons[addr] {
+				loggedReasons[addr] = reason
+				j.log.Info("not admitted", "via", addr, "reason", err)
+			}
 		}
 
 		if refusal == nil {
