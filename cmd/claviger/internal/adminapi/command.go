@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"runtime"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -49,7 +50,7 @@ GET /v1/openapi.json describes the routes. --timeout limits each exchange with t
 	f.cluster.Register(s, flags)
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` of your SSH key; a key with a passphrase must be in ssh-agent")
 	flags.BoolVar(&f.readOnly, "read-only", false, "use the key only to read lists, usage and audit trails")
-	flags.StringVar(&f.listen, "listen", defaultAddress, "unix:PATH, or a loopback `address`, which another user can take once the server has ended")
+	flags.StringVar(&f.listen, "listen", defaultAddress(), "unix:PATH, or a loopback `address`, which another user can take once the server has ended")
 	flags.StringVar(&f.tokenFile, "token-file", "", "write the callers' token into this `file`; default api.token, or NAME.token for unix:NAME.sock")
 	return cmd
 }
@@ -110,7 +111,13 @@ func (f *serveFlags) openServer(ctx context.Context) (*server, *statusReply, err
 }
 
 // defaultAddress is a Unix socket, because any local user can take the port of a killed server, and receive its callers' secrets.
-const defaultAddress = "unix:api.sock"
+// Few clients on Windows can use such a socket.
+func defaultAddress() string {
+	if runtime.GOOS == "windows" {
+		return "127.0.0.1:7420"
+	}
+	return "unix:api.sock"
+}
 
 // defaultTokenFile names the token after a Unix socket, so that two servers in one folder do not replace each other's token.
 func defaultTokenFile(listen string) string {

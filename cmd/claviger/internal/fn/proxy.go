@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
+	"runtime"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -22,9 +23,19 @@ import (
 )
 
 const (
-	proxyTokenFile = "proxy.token"
-	proxySocket    = "proxy.sock" // the default, because another user can take the port of a killed proxy, and receive its calls
+	proxyTokenFile      = "proxy.token"
+	proxySocket         = "proxy.sock"
+	windowsProxyAddress = "127.0.0.1:7410"
 )
+
+// defaultProxyAddress prefers a Unix socket, because another user can take the port of a killed proxy, and receive its calls. On
+// Windows, few HTTP libraries can use such a socket.
+func defaultProxyAddress(dir string) string {
+	if runtime.GOOS == "windows" {
+		return windowsProxyAddress
+	}
+	return "unix:" + filepath.Join(dir, proxySocket)
+}
 
 func fnProxyCommand(s *cli.Streams) *cobra.Command {
 	p := &proxiedProject{s: s}
@@ -47,7 +58,7 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 				return err
 			}
 			tokenFile = cmp.Or(tokenFile, filepath.Join(p.f.dir, proxyTokenFile))
-			l, err := loopback.Listen("proxy", cmp.Or(listen, "unix:"+filepath.Join(p.f.dir, proxySocket)), tokenFile)
+			l, err := loopback.Listen("proxy", cmp.Or(listen, defaultProxyAddress(p.f.dir)), tokenFile)
 			if err != nil {
 				return err
 			}
@@ -71,7 +82,7 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 	p.f.registerFlags(s, cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&listen, "listen", "",
-		"unix:PATH, or a loopback `address`; default the socket "+proxySocket+" in the project's directory")
+		"unix:PATH, or a loopback `address`; default the socket "+proxySocket+" in the project's directory, on Windows "+windowsProxyAddress)
 	flags.StringVar(&tokenFile, "token-file", "", "write the callers' token into this `file`; default "+proxyTokenFile+" in the project's directory")
 	flags.BoolVar(&worker, "worker", false, "the project is a worker: pass every request on to it")
 	flags.BoolVar(&p.logs, "logs", false, "print the log of each successful call to standard error; it may hold secrets")
