@@ -63,8 +63,8 @@ type Config struct {
 	// NoFreshnessUnsafe must be set if Registers is nil. It accepts that the untrusted host can roll back a project, including
 	// its deployment. It is for local tests, and only clients with Target.NoFreshnessUnsafe call such a Host.
 	NoFreshnessUnsafe bool
-	// ShowWorkerLogsUnsafe sends a worker's log and exceptions to its callers, like those of other functions. It is for local tests.
-	ShowWorkerLogsUnsafe bool
+	// ShowLogsUnsafe sends logs, stacks and a worker's exceptions to every caller. It is for local tests.
+	ShowLogsUnsafe bool
 	// Paused is asked before a call or an owner's request starts. If it returns an error, the request is refused as busy, with the
 	// error's text. It is for a time in which the cluster is known to confirm no write. The request waits for the answer, so that
 	// must come within seconds. Default: never paused.

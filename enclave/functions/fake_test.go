@@ -345,7 +345,7 @@ func newLocalTestHost(t testing.TB, change ...func(*Config)) *testHost {
 	w.cfg = Config{
 		Keys: newKeys(t, 'r'), Runtime: testRuntime, Runner: w.runner,
 		Files: persisttest.NewFiles(), NoFreshnessUnsafe: true,
-		OpenToAnyOwner: true,
+		OpenToAnyOwner: true, ShowLogsUnsafe: true, // many tests observe a call through its log
 	}
 	for _, f := range change {
 		f(&w.cfg)

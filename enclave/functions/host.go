@@ -122,7 +122,7 @@ func (h *Host) newPool() *project.Pool {
 		Calls:    h.calls,
 		Opened:   func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
 
-		ShowWorkerLogs: cfg.ShowWorkerLogsUnsafe,
+		ShowLogs: cfg.ShowLogsUnsafe,
 	})
 }
 

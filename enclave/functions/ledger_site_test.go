@@ -144,7 +144,7 @@ func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Durat
 func (s *ledgerSite) addMachine() (err error) {
 	m := &machine{site: s}
 	m.host, err = New(s.t.Context(), Config{
-		Keys: s.keys, Runtime: testRuntime, Runner: s.runner, Files: persisttest.NewFiles(), OpenToAnyOwner: true,
+		Keys: s.keys, Runtime: testRuntime, Runner: s.runner, Files: persisttest.NewFiles(), OpenToAnyOwner: true, ShowLogsUnsafe: true,
 		Table: m, Peers: m, Address: fmt.Sprintf("http://host-%d", len(s.listMachines())),
 		Clock: func() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) },
 		Registers: func(id client.ProjectID) persist.Register {

@@ -2,6 +2,7 @@ package functions
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -87,7 +88,10 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 		return new Response('ok');
 	} };`)
 	ctx := t.Context()
-	w := newTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	w := newTestHost(t, func(c *Config) {
+		c.Runner = must(runnerWith(time.Minute))
+		c.ShowLogsUnsafe = false
+	})
 	must(w.client("p", code).DeployWith(ctx, w.owner, "p", []byte(code), 1, client.Settings{Logs: client.LogsOwner}))
 	request := func(path string) []byte {
 		return fmt.Appendf(nil, `[{"worker":1,"method":"GET","url":"http://localhost%s"}]`, path)
@@ -105,15 +109,6 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 			t.Errorf("%s %s: the caller reads %+v, want only a script error", name, path, *refused)
 		}
 	}
-	awaitResult := func(c *client.Client, id client.Invocation) (client.Result, error) {
-		for {
-			result, err := c.Result(ctx, id)
-			if !errors.Is(err, client.ErrPending) {
-				return result, err
-			}
-			runtime.Gosched()
-		}
-	}
 
 	for _, name := range []string{"after the deployment", "after a restart"} {
 		for _, path := range []string{"/", "/throw"} {
@@ -124,13 +119,13 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 	}
 
 	// An earlier release has stored results with all their diagnostics.
-	w.cfg.ShowWorkerLogsUnsafe = true
+	w.cfg.ShowLogsUnsafe = true
 	w.restart()
 	stored := must(w.client("p", code).Start(ctx, "fetch", request("/throw")))
-	if _, err := awaitResult(w.client("p", code), stored); !strings.Contains(fmt.Sprint(err), apiKey) {
-		t.Fatalf("with ShowWorkerLogsUnsafe: %v, want the exception", err)
+	if _, err := awaitJob(ctx, w.client("p", code), stored); !strings.Contains(fmt.Sprint(err), apiKey) {
+		t.Fatalf("with ShowLogsUnsafe: %v, want the exception", err)
 	}
-	w.cfg.ShowWorkerLogsUnsafe = false
+	w.cfg.ShowLogsUnsafe = false
 	w.restart()
 	result, err := w.client("p", code).Result(ctx, stored)
 	wantNoDiagnostics("result of an earlier release", "/throw", result, err)
@@ -139,7 +134,7 @@ func TestWorkerShowsDiagnosticsOnlyToItsOwner(t *testing.T) {
 	c := w.client("p", code)
 	c.Target.TellOwner = true
 	id := must(c.Start(ctx, "fetch", request("/throw")))
-	result, err = awaitResult(c, id)
+	result, err = awaitJob(ctx, c, id)
 	wantNoDiagnostics("asynchronous call", "/throw", result, err)
 	w.deploy("p", "export const f = () => 1;", 2)
 	result, err = c.Result(ctx, id)
@@ -184,5 +179,114 @@ func TestExceptionOfALoadGoesOnlyToTheOwner(t *testing.T) {
 
 	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !strings.Contains(fmt.Sprint(err), "sk-live") {
 		t.Errorf("the owner's deployment: %v, want the exception", err)
+	}
+}
+
+// Frameworks such as Hono turn an exception into a response, so the status is the only sign that a handler has stopped halfway.
+func TestWorkerDiscardsWritesWithAServerError(t *testing.T) {
+	t.Parallel()
+	code := buildWorker(t, `export default { async fetch(request, env, ctx) {
+		const [, key, status] = new URL(request.url).pathname.split('/');
+		if (request.method === 'GET') return Response.json(await kv.list(key));
+		await kv.put(key, 'written');
+		ctx.waitUntil(kv.put(key + '-later', 'written'));
+		console.log(key);
+		return new Response('the body', { status: Number(status) });
+	} };`)
+	ctx := t.Context()
+	w := newTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	c := w.client("p", code)
+	c.Target.TellOwner = true
+	must(c.DeployWith(ctx, w.owner, "p", []byte(code), 1, client.Settings{Logs: client.LogsOwner}))
+
+	for _, mode := range []string{"sync", "async"} {
+		for status, wantKeys := range map[int]int{200: 2, 499: 2, 500: 0, 503: 0, 599: 0} {
+			key := fmt.Sprint(mode, status)
+			request := fmt.Appendf(nil, `[{"worker":1,"method":"PUT","url":"http://localhost/%s/%d"}]`, key, status)
+			var result client.Result
+			if mode == "sync" {
+				result = must(c.Call(ctx, "fetch", request))
+			} else {
+				result = must(awaitJob(ctx, c, must(c.Start(ctx, "fetch", request))))
+			}
+			var response struct {
+				Status int
+				Body   []byte
+			}
+			if err := json.Unmarshal(result.Value, &response); err != nil || response.Status != status || string(response.Body) != "the body" {
+				t.Errorf("%s: the response is %s, %v; want the worker's own", key, result.Value, err)
+			}
+
+			listed := must(w.client("p", code).Fetch(must(http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/"+key, nil))))
+			var keys []string
+			if err := json.NewDecoder(listed.Body).Decode(&keys); err != nil || len(keys) != wantKeys {
+				t.Errorf("%s: the store has %q, %v; want %d keys", key, keys, err, wantKeys)
+			}
+		}
+	}
+
+	logged := map[string]int{}
+	for _, entry := range must(c.OwnerLog(ctx, w.owner, "p", 0)) {
+		logged[entry.Logs[0].Text]++
+	}
+	if logged["sync500"] != 1 || logged["async500"] != 1 {
+		t.Errorf("the owner's log has %v, want each failed request once", logged)
+	}
+}
+
+// awaitJob waits for the result of an asynchronous call.
+func awaitJob(ctx context.Context, c *client.Client, id client.Invocation) (client.Result, error) {
+	for {
+		result, err := c.Result(ctx, id)
+		if !errors.Is(err, client.ErrPending) {
+			return result, err
+		}
+		runtime.Gosched()
+	}
+}
+
+func TestOnlyTheDeveloperGetsLogsAndStacks(t *testing.T) {
+	t.Parallel()
+	const code = `export function ok() { console.log('sk-live'); }
+		export function fail() { console.log('sk-live'); throw new RangeError('for the caller'); }`
+	ctx := t.Context()
+	w := newTestHost(t, func(c *Config) {
+		c.Runner = must(runnerWith(time.Minute))
+		c.ShowLogsUnsafe = false
+	})
+	keyOf := func(name string) []byte { return fmt.Appendf(nil, "%*s", client.CallerKeySize, name) }
+	var listed []client.Caller
+	for _, name := range []string{client.Developer, "acme"} {
+		listed = append(listed, client.Caller{Name: name, Key: client.HashCallerKey(keyOf(name))})
+	}
+	must(w.client("open", code).Deploy(ctx, w.owner, "open", []byte(code), 1))
+	must(w.client("closed", code).DeployWith(ctx, w.owner, "closed", []byte(code), 1, client.Settings{Callers: listed}))
+
+	for _, tc := range []struct {
+		project, caller string
+		want            bool
+	}{
+		{"closed", client.Developer, true},
+		{"closed", "acme", false},
+		{"open", client.Developer, false}, // an open project knows no keys
+	} {
+		c := w.client(tc.project, code)
+		c.Target.Key = keyOf(tc.caller)
+		for mode, call := range map[string]func(string) (client.Result, error){
+			"sync":  func(f string) (client.Result, error) { return c.Call(ctx, f, args()) },
+			"async": func(f string) (client.Result, error) { return awaitJob(ctx, c, must(c.Start(ctx, f, args()))) },
+		} {
+			if logs := must(call("ok")).Logs; (len(logs) > 0) != tc.want {
+				t.Errorf("%+v, %s: the log is %v", tc, mode, logs)
+			}
+			_, err := call("fail")
+			refused, ok := errors.AsType[*client.CallError](err)
+			if !ok || refused.Name != "RangeError" || refused.Message != "for the caller" {
+				t.Fatalf("%+v, %s: got %v, want the exception's name and message", tc, mode, err)
+			}
+			if (len(refused.Logs) > 0) != tc.want || (refused.Stack != "") != tc.want {
+				t.Errorf("%+v, %s: the error has the log %v and the stack %q", tc, mode, refused.Logs, refused.Stack)
+			}
+		}
 	}
 }

@@ -58,6 +58,9 @@ const (
 	CallerKeySize = wire.CallerKeySize
 )
 
+// Developer is the name of the only Caller whose replies include the function's log and the stack of an exception.
+const Developer = wire.Developer
+
 // Values of Settings.Logs and Settings.Data.
 const (
 	LogsOwner   = wire.LogsOwner

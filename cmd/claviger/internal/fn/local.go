@@ -91,7 +91,7 @@ func startLocal(ctx context.Context, runtime string, source *fnCode, settings cl
 		Python:            []string{r.dir},
 		Egress:            egress.New(egress.Config{Permissions: egress.Permissions{Plain: allowed, Private: allowed}}),
 
-		ShowWorkerLogsUnsafe: true,
+		ShowLogsUnsafe: true,
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.close())

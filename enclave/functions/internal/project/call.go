@@ -117,8 +117,9 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	}
 
 	// 4. A request for a job's result needs no further checks, because the job records the code that its caller expected.
+	// The result was stored as that caller may read it, except by releases that kept a worker's diagnostics.
 	if len(c.Result) > 0 {
-		return current.forCaller(jobResult(persist.Since(ctx, c.arrived), current.store, c.Result))
+		return current.withoutWorkerDiagnostics(jobResult(persist.Since(ctx, c.arrived), current.store, c.Result))
 	}
 
 	// 5. Check what the caller expects of the deployment, and the limits that the owner has set.
@@ -153,7 +154,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 	if logForOwner && !c.needsRestart {
 		p.log.add(logEntry(c.Function, c.Code, reply, p.pool.clock(), time.Since(start), c.caller))
 	}
-	return current.forCaller(reply)
+	return current.forCaller(c.caller.Name, reply)
 }
 
 // acquireDeployment returns the current deployment, after checking that the store has not been rolled back. The result

@@ -10,22 +10,43 @@ import (
 // prelude, whose name survives minification. Other code that mentions the name only loses the logs in its replies.
 func isWorker(code []byte) bool { return bytes.Contains(code, []byte("ClavigerWorker")) }
 
-// forCaller returns the part of a reply that the caller may read. Workers are written for a platform on which only the owner
-// sees logs and exceptions, so these often contain secrets.
-func (d *deployed) forCaller(reply *wire.ReplyMessage) *wire.ReplyMessage {
-	if !d.isWorker || d.store.project.pool.ShowWorkerLogs {
+// isServerError reports whether reply is a worker's response with a status of 500 or more. Frameworks such as Hono turn every
+// exception into one, so the call is treated as failed. resultOf in prelude/parts/worker.js fixes the order of the members.
+func (d *deployed) isServerError(reply *wire.ReplyMessage) bool {
+	return d.isWorker && bytes.HasPrefix(reply.Value, []byte(`{"worker":1,"status":5`))
+}
+
+// forCaller returns the part of a reply that the named caller may read. A log can quote secrets and other callers' data, so
+// only the developer gets it. An exception's name and message remain, because they are how a function reports an error.
+func (d *deployed) forCaller(name string, reply *wire.ReplyMessage) *wire.ReplyMessage {
+	reply = d.withoutWorkerDiagnostics(reply)
+	if name == wire.Developer || d.store.project.pool.ShowLogs {
 		return reply
 	}
+	return withoutLogAndStack(reply)
+}
+
+func withoutLogAndStack(reply *wire.ReplyMessage) *wire.ReplyMessage {
 	stripped := *reply
 	stripped.Logs = nil
 	stripped.Truncated = false
 	stripped.Stack = ""
+	return &stripped
+}
+
+// withoutWorkerDiagnostics removes the log and the whole exception from a worker's reply. Workers are written for a platform on
+// which only the owner sees these, so even a message often contains secrets.
+func (d *deployed) withoutWorkerDiagnostics(reply *wire.ReplyMessage) *wire.ReplyMessage {
+	if !d.isWorker || d.store.project.pool.ShowLogs {
+		return reply
+	}
+	stripped := withoutLogAndStack(reply)
 	stripped.Name = ""
 	if reply.Code == wire.CodeScript {
 		stripped.Message = "the worker has thrown an exception, or was called without an HTTP request; " +
 			"its owner can read the cause with 'claviger fn logs', if the project has 'logs: owner'"
 	}
-	return &stripped
+	return stripped
 }
 
 // withoutLoadDiagnostics returns a refusal without the log and the exception of stored code that has failed to load.

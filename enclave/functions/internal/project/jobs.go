@@ -383,7 +383,7 @@ func (r *jobRunner) runJob(ctx context.Context, j *records.Job) error {
 	} else {
 		reply = r.executeJob(ctx, j, start)
 	}
-	succeeded := reply.Code == "" // a successful job was completed in its own transaction
+	succeeded := reply.Code == "" && !r.current.isServerError(reply) // a successful job was completed in its own transaction
 	if succeeded || ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -444,7 +444,7 @@ func (r *jobRunner) completeFailedJob(ctx context.Context, j *records.Job, reply
 		return err
 	}
 	err = completeWith(&wire.ReplyMessage{
-		Code:      reply.Code,
+		Code:      cmp.Or(reply.Code, wire.CodeStorage), // a worker's server error has no code, and may have used fetch
 		Message:   "the project has no storage left for the error message and the log",
 		Fetched:   reply.Fetched,
 		Truncated: true,
@@ -486,7 +486,7 @@ func (r *jobRunner) completeJob(tx *persist.Tx, j *records.Job, reply *wire.Repl
 	now := r.clock()
 	scheduled := j.Schedule != ""
 	if !scheduled {
-		if err := records.PutResult(tx, j.ID, r.current.forCaller(reply), now); err != nil {
+		if err := records.PutResult(tx, j.ID, r.current.forCaller(j.Caller, reply), now); err != nil {
 			return err
 		}
 	}

@@ -40,7 +40,7 @@ type Config struct {
 	Local             *site.Single
 	Calls             *status.Calls
 	Paused            func() error // may be nil
-	ShowWorkerLogs    bool         // see functions.Config.ShowWorkerLogsUnsafe
+	ShowLogs          bool         // see functions.Config.ShowLogsUnsafe
 	// Opened is called when a store has been opened, with the oldest key version that the project still needs.
 	Opened func(store string, needs uint64)
 }

@@ -366,16 +366,16 @@ func (t *transaction) lockAndConfirm(ctx context.Context) error {
 	return t.retryWithReplay(ctx, func() error { return t.confirmReads(ctx) })
 }
 
-// finish commits the changes of a function that has succeeded, and discards those of one that has thrown. A function
-// also fails if it has ignored a failed kv operation, because its transaction would contain only part of what it
-// intended. That failure, like any failure of finish itself, is in t.err.
+// finish commits the changes of a function that has succeeded, and discards those of one that has thrown or has returned
+// a worker's server error. A function also fails if it has ignored a failed kv operation, because its transaction would
+// contain only part of what it intended. That failure, like any failure of finish itself, is in t.err.
 //
 // The result state is the state of the store that the client is to be given in encrypted form, or zero if there is none.
 // The result confirmed says that the function's reads are confirmed, so the client may learn what the function has read.
 func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, engineErr error) (state history.State, confirmed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	succeeded := engineErr == nil && t.err == nil
+	succeeded := engineErr == nil && t.err == nil && !t.current.isServerError(reply)
 	if succeeded && t.onSuccess != nil {
 		err := t.prepareToStoreReply(ctx, reply)
 		succeeded = err == nil

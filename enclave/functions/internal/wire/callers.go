@@ -11,6 +11,9 @@ import (
 // CallerKeySize is the size of a caller's key, in bytes.
 const CallerKeySize = 32
 
+// Developer is the name of the only caller whose replies include the function's log and the stack of an exception.
+const Developer = "developer"
+
 // maxCallerLimit is the largest value of Caller.PerMinute and Caller.AtOnce.
 const maxCallerLimit = 1_000_000
 

@@ -28,7 +28,7 @@ type Settings struct {
 	Fetch []string
 	// Limits replace DefaultLimits for this project.
 	Limits Limits
-	// Logs is empty if only the caller may read a call's log. With LogsOwner the owner can read it too, if the caller agrees;
+	// Logs is empty if a call's log goes only to the caller named Developer. With LogsOwner the owner can read it, if the caller agrees;
 	// see Target.TellOwner.
 	Logs string
 	// Schedules are the calls that the runtime makes by itself. The owner reads their outcomes.
