@@ -41,8 +41,8 @@ func fnCallCommand(s *cli.Streams) *cobra.Command {
 ` + deploymentFile + `. Each argument is a JSON value, and anything else is a string: ada is "ada", 42 is a number and '"42"' is a string.
 --args reads the arguments from a file as one JSON array, which keeps them out of the shell history.
 
-The return value goes to standard output and the function's log to standard error. With --async, the runtime queues the
-call, and the command prints an id for 'claviger fn result'.
+The return value goes to standard output and the function's log, if you call with ` + developerKeyFile + `, to standard error.
+With --async, the runtime queues the call, and the command prints an id for 'claviger fn result'.
 
 ` + seenFile + ` in the project's directory records the latest state of the data that you have seen. If the host has rolled the data
 back, the call is refused before it runs.`,
@@ -98,7 +98,7 @@ back, the call is refused before it runs.`,
 	f.registerFlags(s, cmd)
 	seen.registerFlag(cmd)
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the arguments as one JSON array from this `file`; - is standard input")
-	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
+	cmd.Flags().StringVar(&keyFile, "key", "", callerKeyUsage)
 	cmd.Flags().BoolVar(&f.registered, "registered", false, "read the rollback register for each call, even if deployment.json has data: none")
 	cmd.Flags().BoolVar(&deploy, "deploy", false, "deploy the project first, as 'claviger fn deploy' does")
 	cmd.Flags().BoolVar(&async, "async", false, "do not wait for the result")
@@ -183,7 +183,8 @@ func (f *fnFlags) newCallClient(ctx context.Context, s *cli.Streams, keyFile str
 	f.deployedHash = to.Code
 	f.warnOfUndeployed(s)
 	f.hasCallerKey = keyFile != ""
-	if f.hasCallerKey {
+	keyFile = cmp.Or(keyFile, defaultCallerKey(f.dir))
+	if keyFile != "" {
 		to.Key, err = readCallerKey(s, keyFile)
 		if err != nil {
 			return nil, nil, err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/fnsettings"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
@@ -57,7 +59,7 @@ func fnKeyCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key NAME", Short: "Generate a key for a caller of a project",
 		Long: `Writes a new caller key to NAME.key, and prints the lines to add to ` + projectFile + `. They take effect with the next deployment.
-Once a project lists callers, nobody else can call it.`,
+Only the caller named ` + client.Developer + ` gets logs and stacks, and commands use its key if it is in the project's directory.`,
 		Example: "  claviger fn key acme --dir passwords",
 		Args:    cobra.ExactArgs(1),
 		RunE:    func(_ *cobra.Command, args []string) error { return fnKey(s, dir, args[0]) },
@@ -70,27 +72,50 @@ func fnKey(s *cli.Streams, dir, name string) error {
 	if !fnsettings.ProjectName.MatchString(name) {
 		return cli.Usagef("%q is not a valid name for a key: use up to 64 of a-z, 0-9 and '-'", name)
 	}
-	key := make([]byte, client.CallerKeySize)
-	if _, err := rand.Read(key); err != nil {
-		return err
-	}
+	key, hash := newCallerKey()
 	file := filepath.Join(dir, name+".key")
-	err := files.WriteNew(file, []byte(hex.EncodeToString(key)+"\n"))
+	err := files.WriteNew(file, []byte(key))
 	if errors.Is(err, fs.ErrExist) {
 		return cli.Usagef("%s exists: choose another name, or delete the file if nobody calls with it", file)
 	}
 	if err != nil {
 		return err
 	}
-	hash := client.HashCallerKey(key)
 	out := struct {
 		Name string `json:"name"`
 		Key  string `json:"key"` // the hash of the key, for project.yaml
 		File string `json:"file"`
-	}{name, hex.EncodeToString(hash[:]), file}
+	}{name, hash, file}
 	return s.Print(out, func(w io.Writer) {
-		fmt.Fprintf(w, "callers:\n  - name: %s\n    key: %s # of %s, which goes to the caller and nobody else\n", out.Name, out.Key, file)
+		if config.Lines(filepath.Join(dir, projectFile))["callers"] == 0 { // otherwise the entry continues the file's list
+			fmt.Fprintln(w, "callers:")
+		}
+		fmt.Fprintf(w, "  - name: %s\n    key: %s # of %s, which goes to the caller and nobody else\n", out.Name, out.Key, file)
 	})
+}
+
+// newCallerKey returns the content of a new key file, and the key's hash for project.yaml.
+func newCallerKey() (content, hash string) {
+	key := make([]byte, client.CallerKeySize)
+	_, _ = rand.Read(key) // never fails
+	sum := client.HashCallerKey(key)
+	return hex.EncodeToString(key) + "\n", hex.EncodeToString(sum[:])
+}
+
+// developerKeyFile is the caller key that 'fn init' creates.
+const developerKeyFile = client.Developer + ".key"
+
+// callerKeyUsage describes the flag --key.
+const callerKeyUsage = "`file` with the key that the project's owner gave you; default " + developerKeyFile + " in the project's directory"
+
+// defaultCallerKey returns the path of the developer's key in dir, or "" if there is none. It ignores a symbolic link, with
+// which somebody else's project could have any of the user's keys sent to a runtime of their choice.
+func defaultCallerKey(dir string) string {
+	name := filepath.Join(dir, developerKeyFile)
+	if info, err := os.Lstat(name); err != nil || !info.Mode().IsRegular() {
+		return ""
+	}
+	return name
 }
 
 // readCallerKey reads a key file that 'claviger fn key' has written.

@@ -66,6 +66,9 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	if err != nil {
 		return err
 	}
+	if err := p.checkAccess(filepath.Join(f.dir, projectFile)); err != nil {
+		return err
+	}
 	code := source.code
 	source.warnOfMissingFunctions(s, settings)
 	owner, err := ReadOwner(s, cli.Below(f.dir, p.Owner))

@@ -68,7 +68,7 @@ error. Redirects are not followed.`,
 		"a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
 	flags.BoolVarP(&request.include, "include", "i", false, "print the status and the headers before the body")
 	flags.BoolVarP(&request.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
-	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
+	flags.StringVar(&keyFile, "key", "", callerKeyUsage)
 	flags.BoolVar(&f.registered, "registered", false, "read the rollback register for each call, even if deployment.json has data: none")
 	return cmd
 }

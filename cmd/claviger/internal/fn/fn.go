@@ -103,7 +103,7 @@ type fnFlags struct {
 	local   bool   // the code runs only in this process
 
 	registered   bool // the cluster confirms the state for each call; see client.Target
-	hasCallerKey bool // calls are made with a caller key
+	hasCallerKey bool // the user has chosen a caller key with --key
 
 	deployedHash client.CodeHash // the code hash that calls pin; zero in commands that make no calls
 }

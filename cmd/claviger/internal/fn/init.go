@@ -35,7 +35,9 @@ func fnInitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Create a project from a sample password manager",
 		Long: `Creates DIR with project.yaml, index.js (a small password manager) with tests, a fresh owner key and a .gitignore that keeps
-the key out of version control. An existing .gitignore is extended. If any of the other files exists, nothing is written.
+keys out of version control. An existing .gitignore is extended. If any of the other files exists, nothing is written.
+
+Unless you pass --open, the project can be called only with the new ` + developerKeyFile + `. 'claviger fn key' adds callers.
 
 By default the project uses the simulator's runtime. For a real host, ask the approvers of its runtime for their policy, and
 pass it as --runtime TEAM/NAME, which the cluster resolves, or as POLICY:<id>. With any other constraint,
@@ -93,6 +95,7 @@ a host in a VM loses its projects' data at the provider's next firmware update.`
 	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`scope` of the code that can read stored data: project, code or sealed")
 	cmd.Flags().StringVar(&p.owner, "owner", "",
 		"use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
+	cmd.Flags().BoolVar(&p.open, "open", false, "let anybody call the project, including the host; its code must then check permissions")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "create a TypeScript project, which can use npm packages")
 	cmd.Flags().BoolVar(&worker, "worker", false, "create a worker, which handles HTTP requests as Hono apps do")
 	cmd.Flags().BoolVar(&inGo, "go", false, "create a Go project, compiled to WebAssembly")
@@ -128,6 +131,7 @@ func simFlag(s *cli.Streams) string {
 type newProject struct {
 	runtime, host, data string
 	owner               string      // the file of an existing owner key; empty to create a key
+	open                bool        // anybody may call
 	codeSetting         string      // the lines of project.yaml that name the code
 	files               []files.New // the sources and tests
 	buildCommand        string      // the command that builds the code; empty if claviger builds it
@@ -160,6 +164,20 @@ func (p newProject) chooseOwner(s *cli.Streams, dir string) (public ed25519.Publ
 	return key.Public().(ed25519.PublicKey), fmt.Sprintf("%q", filepath.ToSlash(path)), nil, nil
 }
 
+// chooseCallers returns the lines of project.yaml that say who may call, and the key file to create, if any. The lines come last
+// in the file, so that the output of 'fn key' can be appended.
+func (p newProject) chooseCallers() (setting string, create []files.New) {
+	if p.open {
+		return "open_to_any_caller: true         # anybody may call, including the host\n", nil
+	}
+	key, hash := newCallerKey()
+	setting = fmt.Sprintf(`callers:                         # nobody else may call; 'claviger fn key' prints further entries
+  - name: %-22s # has %s, and alone gets logs and stacks
+    key: %s
+`, client.Developer, developerKeyFile, hash)
+	return setting, []files.New{{Name: developerKeyFile, Content: key, Secret: true}}
+}
+
 func fnInit(s *cli.Streams, dir string, p newProject) error {
 	// Validate --data before any file is written.
 	if _, err := (&fnSettings{Data: p.data}).toSettings("--data"); err != nil {
@@ -177,6 +195,7 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 	if err != nil {
 		return err
 	}
+	callersSetting, callerKeyFile := p.chooseCallers()
 
 	projectYAML := fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
 project: %s
@@ -188,8 +207,9 @@ host: %s       # relays encrypted messages; not trusted
 `, name, p.codeSetting, ownerSetting, "data: "+p.data, p.runtime, p.host)
 	ignored := "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored
 	list := slices.Concat(
-		[]files.New{{Name: projectFile, Content: projectYAML}},
+		[]files.New{{Name: projectFile, Content: projectYAML + callersSetting}},
 		keyFile,
+		callerKeyFile,
 		[]files.New{{Name: files.Ignore, Content: ignored}},
 		p.files,
 	)

@@ -86,7 +86,7 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 	flags.StringVar(&tokenFile, "token-file", "", "write the callers' token into this `file`; default "+proxyTokenFile+" in the project's directory")
 	flags.BoolVar(&worker, "worker", false, "the project is a worker: pass every request on to it")
 	flags.BoolVar(&p.logs, "logs", false, "print the log of each successful call to standard error; it may hold secrets")
-	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
+	flags.StringVar(&keyFile, "key", "", callerKeyUsage)
 	flags.BoolVar(&p.f.registered, "registered", false, "read the rollback register for each call, even if deployment.json has data: none")
 	return cmd
 }

@@ -86,7 +86,10 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	callers, _ := f.runFn(0, "key", "acme")
 	clitest.Write(t, filepath.Join(dir, projectFile), clitest.Read(t, filepath.Join(dir, projectFile))+callers)
 	f.runFn(0, "deploy")
-	call("list", token, `"code":"caller_not_allowed"`)
+	if err := os.Remove(filepath.Join(dir, developerKeyFile)); err != nil {
+		t.Fatal(err)
+	}
+	f.startFnProxy()("list", token, `"code":"caller_not_allowed"`)
 	call = f.startFnProxy("--key", keyFile)
 	call("list", token, `{"value":["example.com","example.org"],`)
 

@@ -226,7 +226,7 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", server.URL); code != 0 {
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--open", "--host", server.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.runFn(0, "deploy")

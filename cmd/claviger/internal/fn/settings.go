@@ -20,7 +20,9 @@ type fnSettings struct {
 	Logs      string            `yaml:"logs"`      // "owner" lets the owner read the logs of calls whose callers consent
 
 	Schedules []fnSchedule `yaml:"schedules"` // calls that the runtime makes by itself
-	Callers   []fnCaller   `yaml:"callers"`   // who may call the project; everybody if omitted
+	Callers   []fnCaller   `yaml:"callers"`   // who may call the project
+
+	OpenToAnyCaller bool `yaml:"open_to_any_caller"` // instead of Callers: anybody may call, including the host
 }
 
 // sharedData is used in a list of code hashes to name the data that all code of a project shares. It corresponds to the
@@ -67,6 +69,19 @@ func (s *fnSettings) toSettings(file string) (out client.Settings, err error) {
 	return out, nil
 }
 
+// checkAccess refuses to deploy a project that does not say who may call it. The runtime takes an empty list of callers to mean
+// anybody, as deployments of earlier releases require.
+func (s *fnSettings) checkAccess(file string) error {
+	switch listed := len(s.Callers) > 0; {
+	case listed && s.OpenToAnyCaller:
+		return cli.Usagef("%s has both callers and open_to_any_caller: remove one of them", file)
+	case !listed && !s.OpenToAnyCaller:
+		return cli.Usagef("%s does not say who may call the project\n"+
+			"Add the callers that 'claviger fn key NAME' prints. If anybody may call, including the host, add 'open_to_any_caller: true'", file)
+	}
+	return nil
+}
+
 // parseCodeHashes parses a list of code hashes, in which sharedData stands for the zero hash. Errors begin with where, the
 // name of the setting.
 func parseCodeHashes(where string, texts []string) (list []client.CodeHash, err error) {
@@ -109,6 +124,6 @@ func (d *fnDeployment) recordSettings(s client.Settings, origins []client.CodeHa
 	}
 }
 
-// Restrictions implements config.Restricted. An empty "callers" key must be an error, because it would allow everybody
-// to call.
+// Restrictions implements config.Restricted. An empty value below "callers" must be an error, because it would lift
+// a caller's restriction.
 func (*fnSettings) Restrictions() []string { return []string{"callers"} }

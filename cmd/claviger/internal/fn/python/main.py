@@ -1,6 +1,6 @@
 """A password manager as a confidential function.
 
-Calls arrive sealed and kv is encrypted, so the machine's host sees neither a token nor an entry. Anybody may call a function, so every
+Calls arrive sealed and kv is encrypted, so the machine's host sees neither a token nor an entry. A project can be open to anybody, so every
 call shows a token. The first token claims the store. A call is a transaction: if it raises, nothing of it is kept.
 """
 

@@ -1,5 +1,5 @@
 // A worker that keeps notes. A Hono app works in the same place: export default app.
-// Everybody who has deployment.json can call it, unless project.yaml lists its callers.
+// It checks no permissions, so every caller that project.yaml allows can read and write all notes.
 export default {
 	async fetch(request, env) {
 		const name = new URL(request.url).pathname.slice(1);

@@ -1,7 +1,7 @@
 // A password manager as a confidential function.
 //
 // Calls are end-to-end encrypted, and kv is encrypted with a key of this project, so the host sees neither tokens nor
-// entries. Anyone can call a function, so every call must present a token. The first token that is used becomes the only
+// entries. A project can be open to anyone, so every call must present a token. The first token that is used becomes the only
 // valid one. Each call is a transaction: if it throws, none of its changes are stored.
 
 export interface Entry {
