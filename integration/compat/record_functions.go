@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -43,6 +44,7 @@ func (s *site) useCallers(want *clusterCase, flags ...string) error {
 	if err != nil {
 		return err
 	}
+	project, _, _ = bytes.Cut(project, []byte("callers:")) // the list of 'fn init' ends the file
 	project = fmt.Appendf(project, "callers: [{name: acme, key: %s, functions: [add, get], per_minute: 600, at_once: 4, until: 2090-06-30}]\n"+
 		"schedules: [{cron: \"30 4 * * 1\", call: list, with: [nobody]}, {every: 1h, call: list, with: [nobody]}]\n"+
 		"limits: {memory: 64MiB, time: 5s, snapshot: 16MiB}\nfetch: [https://api.example.org]\nlogs: owner\n", caller.Key)

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -32,6 +33,23 @@ func (s *site) commandLine(args []string) []string {
 	}
 	return line
 }
+
+// declareOpenProject takes the step of UPGRADING.md before the checkout deploys a project that a release up to 0.14.0 left open
+// by listing no callers.
+func (s *site) declareOpenProject(args []string) error {
+	dir := slices.Index(args, "--dir") + 1
+	if s.bin != s.c.bin || dir == 0 || !slices.Equal(args[:2], []string{"fn", "deploy"}) {
+		return nil
+	}
+	return s.editFiles(func(project []byte) []byte {
+		if saysWhoMayCall.Match(project) {
+			return project
+		}
+		return append(project, "open_to_any_caller: true\n"...)
+	}, args[dir]+"/project.yaml")
+}
+
+var saysWhoMayCall = regexp.MustCompile(`(?m)^(callers|open_to_any_caller):`)
 
 // rewordedHistory turns the phrases of a policy's history, as releases up to 0.14.0 printed them in JSON, into today's.
 var rewordedHistory = strings.NewReplacer(

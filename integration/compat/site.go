@@ -314,6 +314,9 @@ func (s *site) get(url string) (int, []byte, error) {
 
 // claviger runs the command line with --json in the site, decodes what it prints, and notes the fields.
 func (s *site) claviger(into any, args ...string) error {
+	if err := s.declareOpenProject(args); err != nil {
+		return err
+	}
 	out, err := s.c.output(s.dir, nil, filepath.Join(s.bin, "claviger"), s.commandLine(args)...)
 	if err != nil {
 		return err

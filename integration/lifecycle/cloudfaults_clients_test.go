@@ -109,7 +109,7 @@ func (s *faultCluster) functionCaller(n *tenant) steadyCaller {
 	h := newHostDriver(s.newWorkload(n, "host"), false).(*hostDriver)
 	s.requireNoError(h.startWorkload())
 	s.workloadProcesses = append(s.workloadProcesses, s.watchProcess("host", h.process))
-	s.requireNoError(h.initProject())
+	s.requireNoError(h.initProject("--open"))
 	s.WriteFile("host/index.js", "export async function count() { return await kv.increment('calls'); }")
 	s.mustRunClaviger("fn", "deploy", "--dir", "host")
 	project, err := functionclient.Open(s.T.Context(), functionclient.Options{

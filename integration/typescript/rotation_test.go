@@ -47,7 +47,7 @@ func startGovernedHost(t *testing.T) *governedHost {
 	runtime := h.ApprovePolicy(h.approver, "policy: ops/functions\nallow:\n"+h.HostPolicyEntry("2")+"\napprovers: {threshold: 1, keys: ["+key+"]}\n")
 	h.WriteHostConfig("host.yaml", "2", "data/policy", runtime, h.address, harness.Address(t))
 	h.StartDaemon("msg=ready", "claviger-fn-sim", "host.yaml")
-	h.Claviger("fn", "init", "passwords", "--host", "http://"+h.address, "--runtime", runtime)
+	h.Claviger("fn", "init", "passwords", "--open", "--host", "http://"+h.address, "--runtime", runtime)
 	h.Claviger("fn", "deploy", "--dir", "passwords", "--sim", "world.json")
 	return h
 }

@@ -48,9 +48,12 @@ func TestTypeScriptClient(t *testing.T) {
 export CLAVIGER_SIM=claviger-dev/world.json
 claviger dev --functions HOST >dev.log & dev=$!
 until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
-claviger fn init passwords --host http://HOST
+claviger fn init passwords --open --host http://HOST
 claviger fn deploy --dir passwords
-printf '{"host":"http://HOST","cluster":%s,"deployment":%s}' "$(grep -o '"cluster_id": *"[^"]*"' claviger-dev/cluster.json | grep -o '"[0-9a-f]*"$')" "$(cat passwords/deployment.json)" >setting.json
+claviger fn init closed --host http://HOST
+claviger fn deploy --dir closed
+printf '{"host":"http://HOST","closed":{"key":"%s","deployment":%s},"cluster":%s,"deployment":%s}' "$(cat closed/developer.key)" "$(cat closed/deployment.json)" \
+	"$(grep -o '"cluster_id": *"[^"]*"' claviger-dev/cluster.json | grep -o '"[0-9a-f]*"$')" "$(cat passwords/deployment.json)" >setting.json
 cat >run.mjs <<END
 import { readFileSync } from 'node:fs';
 import { run } from './interop.mjs';

@@ -30,7 +30,7 @@ func TestHonoApp(t *testing.T) {
 	shelltest.Run(t, dir, strings.NewReplacer("HOST", host, "HERE", here).Replace(`
 set -x
 export CLAVIGER_SIM=$PWD/claviger-dev/world.json
-claviger fn init notes --worker --host HOST
+claviger fn init notes --worker --open --host HOST
 cd notes
 claviger fn test
 mkdir node_modules

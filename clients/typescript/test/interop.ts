@@ -5,8 +5,10 @@ import { CallError, Client, HostError, outcomeOf, StatementError, type Deploymen
 export interface Setting {
 	host: string;
 	cluster: string;
-	/** The deployment of the project that 'claviger fn init' writes. */
+	/** The deployment of the project that 'claviger fn init --open' writes. */
 	deployment: Deployment;
+	/** The same without --open, and its developer's key. */
+	closed: { deployment: Deployment; key: string };
 }
 
 type Fetch = typeof fetch;
@@ -15,7 +17,7 @@ const address = (to: RequestInfo | URL) => to instanceof Request ? to.url : to.t
 const json = (v: unknown, headers?: Headers) => new Response(JSON.stringify(v), headers === undefined ? {} : { headers });
 
 /** Runs everything and returns a line for each check that failed. */
-export async function run({ host, cluster, deployment }: Setting): Promise<{ checks: number; failed: string[] }> {
+export async function run({ host, cluster, deployment, closed }: Setting): Promise<{ checks: number; failed: string[] }> {
 	const failed: string[] = [];
 	let checks = 0;
 	const check = (name: string, ok: boolean, got: unknown) => {
@@ -41,8 +43,11 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	await honest.call('add', token, 'long', 'ada', long);
 	const back = await honest.call<{ password: string }>('get', token, 'long');
 	check('a long value', back.password === long, back.password.length);
-	await refused('an exception', (e) => e instanceof CallError && e.code === 'script_error' && e.message.includes('wrong token') && e.functionStack.includes('bundle:'), honest.call('list', 'another token'));
-	await refused('a hint at the source lines', (e) => e instanceof CallError && e.hint?.includes('claviger fn trace') === true, honest.call('list', 'another token'));
+	await refused('an exception', (e) => e instanceof CallError && e.code === 'script_error' && e.message.includes('wrong token') && e.functionStack === '', honest.call('list', 'another token'));
+	const developer = new Client({ host, cluster, ...closed });
+	await refused('a call without a key', (e) => e instanceof CallError && e.code === 'caller_not_allowed', client({ deployment: closed.deployment }).call('list', token));
+	await refused('a stack for the developer', (e) => e instanceof CallError && e.functionStack.includes('bundle:'), developer.call('list', 'short'));
+	await refused('a hint at the source lines', (e) => e instanceof CallError && e.hint?.includes('claviger fn trace') === true, developer.call('list', 'short'));
 	const wrongOptions: [string, unknown][] = [
 		['key', new Uint8Array(65)], ['cluster', { cluster_id: cluster }],
 		['deployment', JSON.stringify(deployment)], ['deployment', new Uint8Array(9)], ['deployment', undefined],
