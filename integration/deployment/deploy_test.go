@@ -119,7 +119,10 @@ func writeGuestConfig(t *testing.T) string {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	raw, err := json.Marshal(map[string]any{"cluster_id": id, "manifest": manifest, "identity_key": key, "endpoints": []string{"127.0.0.1:1"}})
+	raw, err := json.Marshal(map[string]any{
+		"cluster_id": id, "manifest": manifest, "identity_key": key, "endpoints": []string{"127.0.0.1:1"},
+		"min_epoch": 1, "min_node_policy": 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -145,6 +145,9 @@ func (h *Hardware) readClusterFile(c *Config) (*clusterfile.File, error) {
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
+	if err := file.CheckMinimums(); err != nil {
+		return nil, cli.Usagef("%s: %w", name, err)
+	}
 	return file, nil
 }
 

@@ -3,11 +3,15 @@
 package guest
 
 import (
+	"bytes"
+	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -50,6 +54,32 @@ func TestMissingClusterFileMentionsTheSimulatorOnlyWithoutAConfiguration(t *test
 		_, err := (&Hardware{config: name}).readClusterFile(missing)
 		if err == nil || strings.Contains(err.Error(), "--machine") != want {
 			t.Errorf("readClusterFile with %s: %v; want an error that mentions --machine: %t", name, err, want)
+		}
+	}
+}
+
+func TestRealClusterFileNeedsMinimums(t *testing.T) {
+	t.Parallel()
+	key := bytes.Repeat([]byte{3}, 32)
+	m := api.Manifest{
+		Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}},
+		NodePolicy: []string{"C:aa"}, Nonce: [32]byte{2}, Operators: api.Operators{Threshold: 1, Keys: [][]byte{key}},
+	}
+	manifest, marshalErr := m.Marshal()
+	id, idErr := api.ClusterID(manifest, key)
+	if err := errors.Join(marshalErr, idErr); err != nil {
+		t.Fatal(err)
+	}
+	for minimums, refused := range map[[2]uint64]bool{{0, 0}: true, {1, 0}: true, {0, 1}: true, {1, 1}: false} {
+		dir := t.TempDir()
+		file := clusterfile.File{ClusterID: id, Manifest: manifest, IdentityKey: key, Endpoints: []string{"127.0.0.1:1"}}
+		file.Require(minimums[0], api.NodePolicy{Version: minimums[1]})
+		if err := file.Create(filepath.Join(dir, "cluster.json")); err != nil {
+			t.Fatal(err)
+		}
+		_, err := (&Hardware{config: filepath.Join(dir, "guest.yaml")}).readClusterFile(&Config{})
+		if (err != nil) != refused {
+			t.Errorf("epoch and node policy %v: %v; want a refusal: %t", minimums, err, refused)
 		}
 	}
 }

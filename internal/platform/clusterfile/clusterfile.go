@@ -70,6 +70,20 @@ func (f *File) Require(epoch uint64, nodePolicy api.NodePolicy) {
 // HasMinimums reports whether the file has both a lowest epoch and a lowest node policy.
 func (f *File) HasMinimums() bool { return f.MinEpoch > 0 && f.MinNodePolicy > 0 }
 
+// CheckMinimums returns an error if the file of a real cluster lacks a minimum. The host could lead a workload with that file to nodes
+// that have survived a restore, or whose build was removed.
+func (f *File) CheckMinimums() error {
+	manifest, err := f.ManifestOf()
+	if err != nil {
+		return err
+	}
+	if manifest.Root.Simulated || f.HasMinimums() {
+		return nil
+	}
+	return errors.New("it lacks min_epoch or min_node_policy, so it also trusts nodes that were replaced or revoked. " +
+		"Write it with 'claviger cluster status --pin', or with 'claviger policy show --pin' if it names a policy")
+}
+
 // CheckPolicy returns ErrPolicy if the file names another policy than the canonical constraint that its reader is
 // configured with. A reader never adopts the file's policy, because the host may have supplied the file. The message
 // names the setting that holds the constraint.

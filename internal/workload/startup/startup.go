@@ -41,6 +41,9 @@ func (p *Program) OpenPlace(ctx context.Context, file *clusterfile.File, dataDir
 	if err != nil {
 		return nil, p.configError(p.ClusterSource, err)
 	}
+	if err := file.CheckMinimums(); err != nil {
+		return nil, p.configError(p.ClusterSource, err)
+	}
 	var place *platform.Place
 	machine, onFake := ctx.Value(fakeMachineKey{}).(platform.Options)
 	if manifest.Root.Simulated && !onFake {

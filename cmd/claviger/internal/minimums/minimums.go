@@ -59,8 +59,8 @@ func PrintFile(s *cli.Streams, file *clusterfile.File) error {
 }
 
 // NoMinimumsWarning is for a build whose cluster file lacks a minimum.
-const NoMinimumsWarning = "warning: the cluster file lacks min_epoch or min_node_policy, so this build also trusts " +
-	"nodes that a restore has replaced, or whose build was removed. 'claviger cluster status --pin' prints a file with both"
+const NoMinimumsWarning = "warning: the cluster file lacks min_epoch or min_node_policy, so this build does not " +
+	"start on real hardware. 'claviger cluster status --pin' prints a file with both"
 
 // FileForBuild returns what a build embeds in place of the given cluster file, which was read from the path name. The
 // result names no policy, because the build's configuration does. current is the result of CurrentFile, or nil if the
