@@ -37,13 +37,16 @@ type Config struct {
 	// is data.
 	Name string
 	// Cluster is the content of the cluster file. It decides which cluster the app trusts. Embed it, so that it is measured.
-	// 'claviger cluster status --pin' prints one that also refuses nodes of an earlier epoch or node policy. If the
-	// file names a policy, Policy must be the same.
+	// A real cluster's file needs the minimums that 'claviger cluster status --pin' prints, which refuse nodes of an earlier
+	// epoch or node policy. If the file names a policy, Policy must be the same.
 	Cluster []byte
 	// Policy is the constraint that decides which builds get the app's keys and data. Use POLICY:<id> for builds that people approve, or
-	// S:<signer> PROD:<n>. If it is empty, only this build gets them, so the next build starts without data.
-	// On TDX and Azure, the cluster refuses an app without a policy, except to migrate its data; see docs/how-to/handover.md.
+	// S:<signer> PROD:<n>. On real hardware, an app without Policy or SealToSigner starts only if its build has maps already; see
+	// docs/how-to/handover.md.
 	Policy string
+	// NoPolicyUnsafe lets a new app start without Policy on real hardware. Only this build then gets its keys, so the next build
+	// cannot read the data. On TDX and Azure, the cluster refuses such an app anyway.
+	NoPolicyUnsafe bool
 	// SealToSigner binds the app's keys and data to the signer and product id of the running SGX enclave. It has the same effect as writing
 	// S:<signer> PROD:<n> in Policy, so you can switch between the two forms without losing data. Policy may add clauses such as SEC:SECURE or
 	// REVOKE:<n>. Changing a clause changes all keys.

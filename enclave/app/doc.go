@@ -29,7 +29,7 @@
 //
 // [App.Map], [App.Files] and [App.Seal] keep data that the host can neither read nor change. Each store has a register, which is a rollback
 // counter in the cluster, so the host cannot replace a store with an older copy. Keys belong to [Config.Policy] and not to a machine, so the
-// app can open its files on any machine. Without a policy, only this exact build can open them. After a rotation of the policy's keys, the
+// app can open its files on any machine. On real hardware, a new app needs a policy. After a rotation of the policy's keys, the
 // app re-encrypts its maps with the new key version by itself.
 //
 // [App.Secret] returns a password or another value that people have stored for the app's policy.

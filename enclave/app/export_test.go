@@ -10,3 +10,12 @@ func RecordKeysOnlyLocally(a *App) string {
 	a.keys.buildKeys.clusterFull.Store(true)
 	return a.keys.buildKeys.file.path()
 }
+
+// FindDataOwnerOnHardware repeats the step of the start of an app without Config.Policy, as if its cluster were not simulated.
+func FindDataOwnerOnHardware(ctx context.Context, a *App) error {
+	place := *a.place
+	place.Root.Simulated = false
+	onHardware := &App{Log: a.Log, Cluster: a.Cluster, cfg: a.cfg, place: &place, buildConstraint: a.buildConstraint}
+	_, err := onHardware.findDataOwner(ctx)
+	return err
+}

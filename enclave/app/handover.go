@@ -69,9 +69,26 @@ func (a *App) findDataOwner(ctx context.Context) (string, error) {
 	if err != nil && !a.cfg.NoFreshnessUnsafe {
 		return "", err
 	}
+	if err := a.checkMayLackPolicy(ctx); err != nil {
+		return "", err
+	}
 	stores.WarnWithoutPolicy(a.Log, a.buildConstraint, HeirRegister+a.cfg.Name, a.cfg.Name,
 		"restart this build, and follow the instructions in its log. Then set Config.Policy in the next build")
 	return a.buildConstraint, nil
+}
+
+// checkMayLackPolicy refuses a new app without a policy. It does so at the start, because the app's code can also create data with
+// App.Key and App.Seal.
+func (a *App) checkMayLackPolicy(ctx context.Context) error {
+	if a.place.Root.Simulated || a.cfg.NoPolicyUnsafe {
+		return nil
+	}
+	hasStores, err := stores.BuildHasStores(ctx, a.Cluster, a.buildConstraint)
+	if err != nil || hasStores {
+		return err
+	}
+	return fmt.Errorf("%w: Policy is empty, so the next build could not read this app's data: create a policy as in "+
+		"docs/how-to/policies.md, and set Policy to POLICY:<id>. If only this build may ever get its keys, set NoPolicyUnsafe", ErrConfig)
 }
 
 // handoverDir is the directory in which a handover makes the copy of a map.

@@ -160,6 +160,9 @@ func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bo
 	if !runtimeConfigured && s.constraints.heir != "" {
 		s.constraints.runtime = s.constraints.heir
 	}
+	if err := s.checkMayLackPolicy(ctx, p); err != nil {
+		return err
+	}
 	if s.constraints.needsHandover() { // wait again, for the heir's key and for access to the build's
 		if err := s.awaitCluster(ctx, p.Waiting); err != nil {
 			return err
@@ -324,7 +327,7 @@ func parseRuntimeConstraint(text string) (string, error) {
 	sgxOnly := !strings.Contains(canonical, "TD:") && !c.OtherMakers() // no TDX, AMD or Azure
 	allowed := isPolicy || (singleSigner && sgxOnly)
 	if !allowed || c.Insecure() {
-		return "", fmt.Errorf("%w: runtime %.100q: write POLICY:<id>, or S:<signer> PROD:<n>, or leave it out for exactly this build", daemon.ErrConfig, text)
+		return "", fmt.Errorf("%w: runtime %.100q: write POLICY:<id>, or S:<signer> PROD:<n>", daemon.ErrConfig, text)
 	}
 	return canonical, nil
 }

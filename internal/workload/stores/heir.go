@@ -11,6 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/workload/admission"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 )
 
 const policyPrefix = "POLICY:"
@@ -36,6 +38,16 @@ func Heir(ctx context.Context, r persist.Register) (string, error) {
 func Command(build, register, policy string) string {
 	return fmt.Sprintf("claviger cluster registers --policy '%s' --name %s --accept %s --key KEY",
 		build, remedy.Word(register), policy)
+}
+
+// BuildHasStores reports whether the cluster has a rollback register under a build's own constraint. Only such a build may run on real
+// hardware without a policy, because no other build can read its data. A new one must not begin to store any.
+func BuildHasStores(ctx context.Context, cluster *client.Client, build string) (bool, error) {
+	count, err := cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: build})
+	if err != nil {
+		return false, fmt.Errorf("asking the cluster whether this build has data without a policy: %w", err)
+	}
+	return count.Registers > 0, nil
 }
 
 // WarnWithoutPolicy logs a warning at startup that only the running build can open the data. The warning explains how to hand the
