@@ -119,7 +119,13 @@ func (a *App) fillBackup(ctx context.Context, w *backup.Writer, requested []stri
 
 // backupFiles copies the open maps, and the store of the key records, in which the app notes the keys that it has received.
 func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
-	list := func() []string { return a.keys.records.appendStoreName(ctx, a.maps.listOpenStores()) }
+	if !a.cfg.NoFreshnessUnsafe {
+		a.expectMapsInFiles(ctx, w)
+	}
+	list := func() []string {
+		open := slices.DeleteFunc(a.maps.listOpenStores(), func(storeName string) bool { return isLeftOut(w, storeName) })
+		return a.keys.records.appendStoreName(ctx, open)
+	}
 	open := func(storeName string) (register string, err error) {
 		if storeName == a.keys.records.storeName() {
 			_, err := a.keys.records.openIfNeeded(ctx, onlyIfExists)
@@ -134,6 +140,34 @@ func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 		return errors.New("the app has no data")
 	}
 	return nil
+}
+
+// expectMapsInFiles opens the app's own map and the maps in the index, and reports those that do not open. The request's list of
+// stores cannot show that the host has deleted one. It then records the open maps for the next backup.
+func (a *App) expectMapsInFiles(ctx context.Context, w *backup.Writer) {
+	recorded, indexErr := a.maps.readIndex(ctx)
+	for _, name := range append([]string{ownMapName}, recorded...) {
+		err := a.maps.openExpected(ctx, name)
+		if storeName := a.storeNames.storeOf(name); err != nil && !isLeftOut(w, storeName) {
+			w.LeaveOut(storeName, err)
+		}
+	}
+	if indexErr == nil {
+		indexErr = a.maps.recordOpenMaps(ctx, recorded)
+	}
+	if indexErr != nil {
+		a.leaveOutIndex(w, indexErr)
+	}
+}
+
+func isLeftOut(w *backup.Writer, storeName string) bool {
+	return slices.ContainsFunc(w.Left, func(l backup.Left) bool { return l.Name == storeName })
+}
+
+func (a *App) leaveOutIndex(w *backup.Writer, why error) {
+	index := a.storeNames.storeOf(indexMapName)
+	w.Left = slices.DeleteFunc(w.Left, func(l backup.Left) bool { return l.Name == index })
+	w.LeaveOut(index, fmt.Errorf("without this index of the app's maps, others may be missing too: %w", why))
 }
 
 // backupTable copies the maps in the database, including the maps that this instance has not opened.
@@ -157,9 +191,7 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		return err
 	}
 	if indexErr != nil {
-		index := a.storeNames.storeOf(indexMapName)
-		w.Left = slices.DeleteFunc(w.Left, func(l backup.Left) bool { return l.Name == index })
-		w.LeaveOut(index, fmt.Errorf("without this index of the app's maps, others may be missing too: %w", indexErr))
+		a.leaveOutIndex(w, indexErr)
 	}
 	return nil
 }

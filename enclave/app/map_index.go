@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// A database can hide a store from its listing, and the cluster cannot list the names of registers. So an app in a database keeps
-// the names of its maps as the keys of one more map, the index. The index's own register shows whether it is hidden or outdated.
+// The host can hide or delete a store, and the cluster cannot list the names of registers. So an app keeps the names of its maps as
+// the keys of one more map, the index. The index's own register shows whether it is hidden or outdated. In files, only backups use it.
 
 const indexMapName = "claviger-maps"
 
@@ -116,6 +116,54 @@ func (ms *mapSet) readIndex(ctx context.Context) (names []string, _ error) {
 		ms.app.storeNames.indexed.Store(name, nil)
 	}
 	return names, nil
+}
+
+// openExpected opens a map that a backup of files must have. That is true of the app's own map only if it was ever used.
+func (ms *mapSet) openExpected(ctx context.Context, name string) error {
+	a := ms.app
+	if err := a.storeNames.chooseStoreName(ctx, name); err != nil {
+		return err
+	}
+	exists, err := persist.Exists(persist.Dir(a.dataDir), a.storeNames.storeOf(name))
+	if err != nil {
+		return err
+	}
+	if !exists {
+		known, err := a.storeNames.clusterKnowsMap(ctx, name)
+		if err != nil || (!known && name == ownMapName) {
+			return err
+		}
+		// If the policy's register is in use, opening fails, and says how to give the map up. Otherwise it would create the map.
+		if !known || a.isHandedOver() {
+			return errors.New("its files are missing")
+		}
+	}
+	_, err = ms.openAndMigrate(ctx, name)
+	return err
+}
+
+// recordOpenMaps records the open maps in files that are not among the sorted names.
+func (ms *mapSet) recordOpenMaps(ctx context.Context, recorded []string) error {
+	var found []string
+	for _, storeName := range ms.listOpenStores() {
+		name, _ := ms.app.storeNames.mapOfStore(storeName)
+		_, isRecorded := slices.BinarySearch(recorded, name)
+		if !isRecorded && name != ownMapName && name != indexMapName {
+			found = append(found, name)
+		}
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	// An outdated clone must not write the index, because that would invalidate the index of the app's newest copy.
+	unconfirmed, err := ms.backupGroup.Confirm(ctx)
+	if err != nil {
+		return err
+	}
+	for _, err := range unconfirmed {
+		return err
+	}
+	return ms.addToIndex(ctx, found...)
 }
 
 // listIndexedStores returns the stores that the database must have. It first records the maps that the database shows, because
