@@ -19,8 +19,8 @@ type Store interface {
 // File returns a Store that keeps its blob in the named file, whose folder must exist. Several processes may share it. They lock a
 // second file, whose name ends in .lock. If the name is a symbolic link, both files are at its target.
 //
-// Under EGo, the file must be in a hostfs mount, and must not be a link, which EGo cannot detect. All other paths are in the
-// enclave's memory, so the only valid blob would be lost when the program exits.
+// Under EGo, an update fails with [ErrConfig] unless the file is in a hostfs mount, because all other paths are in the enclave's
+// memory. The file must not be a link, which EGo cannot detect.
 func File(name string) Store { return sealing.File(name) }
 
 // ReadState returns the data of a state: up to 60 KiB that the host cannot roll back. If the store has an older blob, a clone's, or

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/internal/batch"
+	"github.com/claviger/claviger/internal/durable"
 )
 
 // Map is an open store. It is safe for concurrent use: readers never wait for a writer, and writers run one at a time.
@@ -44,6 +45,11 @@ type Map struct {
 // Create creates an empty store and opens it. It returns ErrExists if the store exists or its register is already in
 // use. It never overwrites anything.
 func Create(ctx context.Context, opts Options) (*Map, error) {
+	if dir, ok := opts.Files.(dirFiles); ok {
+		if err := durable.CheckOnDisk(string(dir)); err != nil {
+			return nil, fmt.Errorf("persist: %w", err)
+		}
+	}
 	m, err := lockStore(ctx, &opts)
 	if err != nil {
 		return nil, err

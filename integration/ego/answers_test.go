@@ -98,9 +98,12 @@ func (g *guest) statFollowingLinks(pathAddress, resultAddress uint64) answer {
 		return answerWithError(err)
 	}
 	defer unix.Close(file)
-	var stat unix.Stat_t
-	if err := unix.Fstat(file, &stat); err != nil {
+	var stat, rootStat unix.Stat_t
+	if err := errors.Join(unix.Fstat(file, &stat), unix.Fstat(root, &rootStat)); err != nil {
 		return answerWithError(err)
+	}
+	if stat.Dev == rootStat.Dev {
+		stat.Dev = 0 // EGo's memory file system has no device: Mystikos's kernel/ramfs.c
 	}
 	return g.writeResult(resultAddress, stat)
 }

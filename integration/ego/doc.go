@@ -13,8 +13,9 @@
 //
 //   - System calls, with EGo's limits on their arguments: the table in calls_test.go, which names its sources. So files cannot be
 //     mapped, paths cannot be relative to an open directory, and there are no signals, pipes, symbolic links and child processes.
-//   - Answers that differ without an error, in answers_test.go: lstat follows links, statfs returns invented numbers, and resource
-//     limits can be set but have no effect. A guest keeps the limit on open files that the unit in deploy/ego gives it.
+//   - Answers that differ without an error, in answers_test.go: lstat follows links and reports no device for files in memory,
+//     statfs returns invented numbers, and resource limits can be set but have no effect.
+//     A guest keeps the limit on open files that the unit in deploy/ego gives it.
 //   - Directories can be listed and removed with their contents. A Unix socket cannot be bound below a mount.
 //   - Threads: a guest that needs more than 30 is ended, and the test prints how many there were. EGo's Go is milder than stock Go:
 //     at 30 threads (EGOMAXTHREADS) work waits until one is free, and only threads that C code makes end the program. GOMAXPROCS

@@ -51,6 +51,10 @@ func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 		"below a descriptor": unix.EBADF.Error(), "open below a descriptor": unix.EBADF.Error(), "remove a full directory": "",
 		"lstat follows links": "", "invented free space": "", "Unix socket": unix.ENOENT.Error(), "TLS roots": "",
 		"raise the limit on open files": "", "open many files": unix.EMFILE.Error(),
+
+		// The product refuses to keep data where EGo would lose it.
+		"state in a mount": "", "store in a mount": "", "data in a mount": "",
+		"state in memory": "hostfs", "store in memory": "hostfs", "sender in memory": "hostfs", "data in memory": "hostfs",
 	}
 	if r.clockErr != nil { // some kernels forbid changing the code of another process
 		t.Logf("SKIPPED: the clock is not coarse: %v", r.clockErr)

@@ -120,6 +120,9 @@ func (f File) Load(context.Context) ([]byte, error) {
 
 // Replace implements Store. It locks a second file, because the first is replaced by a rename.
 func (f File) Replace(ctx context.Context, old, next []byte) (replaced bool, err error) {
+	if err := durable.CheckOnDisk(string(f)); err != nil {
+		return false, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	name, err := durable.FollowLinks(string(f))
 	if err != nil {
 		return false, err

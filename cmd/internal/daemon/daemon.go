@@ -25,6 +25,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/logqueue"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/redact"
@@ -150,6 +151,18 @@ func Path(key, path, dir string) (string, error) {
 		return path, nil
 	}
 	return filepath.Join(dir, path), nil
+}
+
+// DataPath is Path for the setting "data". Under EGo, it refuses a directory in the enclave's memory.
+func DataPath(path, dir string) (string, error) {
+	path, err := Path("data", path, dir)
+	if err != nil {
+		return "", err
+	}
+	if err := durable.CheckOnDisk(path); err != nil {
+		return "", At("data", fmt.Errorf("%w: data: %w", ErrConfig, err))
+	}
+	return path, nil
 }
 
 // Address checks a configured host:port.

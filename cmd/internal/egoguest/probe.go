@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -19,6 +20,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/sealing"
 )
 
 // probeCommand does what a program cannot do in EGo, and says what came of it: a test of the imitation. WHAT is a directory to
@@ -115,6 +121,13 @@ func attempts(out io.Writer, dir string) error {
 		{"child", func() error { _, err := syscall.ForkExec("/none", nil, nil); return err }},
 		{"signal", func() error { return syscall.Kill(os.Getpid(), syscall.SIGUSR1) }},
 		{"time", coarse},
+		{"state in a mount", func() error { return storeState(filepath.Join(dir, "state")) }},
+		{"state in memory", func() error { return storeState("counter.state") }},
+		{"store in a mount", func() error { return createStore(dir) }},
+		{"store in memory", func() error { return createStore("/") }},
+		{"sender in memory", func() error { return new(client.Config).ReadSender("/sender") }},
+		{"data in a mount", func() error { _, err := daemon.DataPath("new/data", dir); return err }},
+		{"data in memory", func() error { _, err := daemon.DataPath("../new/data", dir); return err }},
 		{"environment", func() error {
 			for _, pair := range os.Environ() {
 				if name, _, _ := strings.Cut(pair, "="); !strings.HasPrefix(name, "GO") && !strings.HasPrefix(name, "EDG_") {
@@ -136,6 +149,23 @@ func attempts(out io.Writer, dir string) error {
 		}
 	}
 	return nil
+}
+
+func storeState(name string) error {
+	_, err := sealing.File(name).Replace(context.Background(), nil, []byte("blob"))
+	return err
+}
+
+func createStore(dir string) error {
+	key, err := secret.New(make([]byte, 32))
+	if err != nil {
+		return err
+	}
+	m, err := persist.Create(context.Background(), persist.Options{Files: persist.Dir(dir), Name: "store", Key: key, NoFreshnessUnsafe: true})
+	if err != nil {
+		return err
+	}
+	return m.Close()
 }
 
 func seemsDirectory(link string) error {

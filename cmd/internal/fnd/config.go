@@ -40,7 +40,7 @@ type Config struct {
 	// Runtime is the constraint that the projects' keys are bound to:
 	//
 	//   - If it is empty, they are bound to exactly this build. A later build cannot open the projects, unless operators have
-	//     handed them over to a policy. On TDX and Azure, the cluster serves such a host only by an exception.
+	//     handed them over to a policy. So on real hardware, such a host starts only if its build has projects already.
 	//   - POLICY:<id> binds them to a policy, whose approvers decide which builds are allowed.
 	//   - S:<signer> PROD:<n> binds them to every build that an SGX signer signs.
 	//
@@ -235,7 +235,7 @@ func (c *Config) Resolve(dir string) error {
 	}
 
 	var err error
-	c.Data, err = daemon.Path("data", c.Data, dir)
+	c.Data, err = daemon.DataPath(c.Data, dir)
 	if err != nil {
 		return err
 	}

@@ -272,7 +272,7 @@ func (c *Config) Resolve(dir string) error {
 // resolvePaths makes the paths of the data directory, the cluster file, the join key and the recovery section absolute.
 func (c *Config) resolvePaths(dir string) error {
 	var err error
-	c.Data, err = daemon.Path("data", c.Data, dir)
+	c.Data, err = daemon.DataPath(c.Data, dir)
 	if err != nil {
 		return err
 	}

@@ -109,6 +109,9 @@ const SenderMemory = ".state"
 // sender's key, and is created if it does not exist. The client's state is stored in a second file beside it. Only one client at a time may
 // use these files.
 func (c *Config) ReadSender(file string) error {
+	if err := durable.CheckOnDisk(file); err != nil {
+		return err
+	}
 	seed, err := readOrCreateSeed(file)
 	if err != nil {
 		return err
