@@ -77,7 +77,7 @@ func backUpAndRestore(t *testing.T, diary app.Config) {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	if err := b.Check(t.Context()); err != nil || len(b.Stores) != 2 || len(b.Left) != 0 {
+	if err := b.Check(t.Context()); err != nil || len(b.Stores) != 3 || len(b.Left) != 0 { // with the index
 		t.Fatalf("%d maps, left out %+v, %v", len(b.Stores), b.Left, err)
 	}
 	// Restore on another machine. The app waits for the operators, and can be stopped meanwhile.

@@ -74,7 +74,8 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 		running := startUntilReady(m, cfg)
 		b := backUp(t, m)
 		running.Stop()
-		if len(b.Stores) != 1 || len(b.Left) != 0 {
+		want := map[string]int{first.Name: 1, shop.Name: 2}[cfg.Name] // a named map comes with the index
+		if len(b.Stores) != want || len(b.Left) != 0 {
 			t.Errorf("the backup of %s has %+v, and leaves out %+v", cfg.Name, b.Stores, b.Left)
 		}
 		if err := b.Restore(t.Context(), next.Dir()); err != nil { // the owner files are not restored
@@ -109,8 +110,8 @@ func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 
 	forge()
 	running = startUntilReady(m, shop)
-	if b := backUp(t, m); len(b.Stores) != 2 || len(b.Left) != 0 {
-		t.Errorf("the backup has %d of 2 maps, and leaves out %+v", len(b.Stores), b.Left)
+	if b := backUp(t, m); len(b.Stores) != 3 || len(b.Left) != 0 { // with the index
+		t.Errorf("the backup has %d of 3 maps, and leaves out %+v", len(b.Stores), b.Left)
 	}
 	running.Stop()
 
@@ -129,7 +130,7 @@ func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 	if got := appendToMap(t, m.Start(shop).App, "orders", ""); got != "kept" {
 		t.Errorf("the map has %q", got)
 	}
-	if names, err := stores.InDirectory(m.Dir()); err != nil || len(names) != 2 {
+	if names, err := stores.InDirectory(m.Dir()); err != nil || len(names) != 3 {
 		t.Errorf("the stores are %q: %v", names, err)
 	}
 }
