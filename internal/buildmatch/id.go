@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
@@ -45,6 +46,12 @@ func Label(entry govern.Alternative) string { return cmp.Or(entry.Name, ID(entry
 func SameCode(a, b govern.Alternative) bool {
 	sameImage := hasCodeOf(a, OfEntry(b)) && hasCodeOf(b, OfEntry(a))
 	return sameImage || reflect.DeepEqual(recordOfEntry(a), recordOfEntry(b))
+}
+
+// HasBuildOf reports whether an entry is for the same build as one of the others, perhaps on other firmware or machines.
+// SameImage is too loose for that: it also holds for a build's replacement with another kernel or application.
+func HasBuildOf(entry govern.Alternative, others []govern.Alternative) bool {
+	return IdentifiesBuild(entry) && slices.ContainsFunc(others, func(other govern.Alternative) bool { return SameCode(entry, other) })
 }
 
 // IdentifiesBuild reports whether an entry measures a workload's code. An entry for a signer or a firmware allows many builds.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 	"time"
 
@@ -62,6 +63,12 @@ func (r *Reader) Session(ctx context.Context, team string) (statement string, si
 	}
 	signature, err = cmp.Or(r.origin, r).signOnce(ctx, text)
 	return string(text), signature, err
+}
+
+// canReadKeyTwice reports whether there is a key that can sign a read request and then a statement. A pipe can be read only once.
+func (r *Reader) canReadKeyTwice() bool {
+	info, err := os.Stat(r.Key)
+	return err == nil && info.Mode().IsRegular()
 }
 
 func (r *Reader) signOnce(ctx context.Context, text []byte) ([]byte, error) {

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -15,8 +14,9 @@ import (
 
 // Target is what a person has asked to revoke: the entries with a name or an id, or else those with a build's measurements.
 type Target struct {
-	Label string
-	Build govern.Alternative
+	Label     string
+	Build     govern.Alternative
+	EntryOnly bool // keep the same build's entries for other firmware and machines
 }
 
 // selection is a Target that has been looked up in a policy's history.
@@ -45,6 +45,21 @@ func (s *Session) lookUp(ctx context.Context, target Target, p *api.Policy, hist
 	})
 }
 
+// OnEveryFirmware extends selects to the other entries for the builds that it selects in d or in an earlier document. So it also
+// finishes a revocation that has removed only some entries. A name counts only in d, because it may have passed to another build.
+func OnEveryFirmware(label string, selects func(govern.Alternative) bool, d *govern.Document, earlier []*govern.Document) func(govern.Alternative) bool {
+	var builds []govern.Alternative
+	for _, document := range append([]*govern.Document{d}, earlier...) {
+		for _, entry := range document.Allow {
+			isFormerName := document != d && label != "" && entry.Name == label
+			if selects(entry) && !isFormerName {
+				builds = append(builds, entry)
+			}
+		}
+	}
+	return func(entry govern.Alternative) bool { return selects(entry) || buildmatch.HasBuildOf(entry, builds) }
+}
+
 func selectInHistory(label string, history []govern.Event, selects func(govern.Alternative) bool) selection {
 	found := selection{subject: label, selects: selects}
 	for _, d := range documentsOf(history) {
@@ -60,7 +75,7 @@ func selectInHistory(label string, history []govern.Event, selects func(govern.A
 // findRecordedBuild returns the build with an id among those that have obtained keys. It returns the zero value if there is none,
 // or if the key may not ask.
 func (s *Session) findRecordedBuild(ctx context.Context, p *api.Policy, id string) (none buildmatch.Build) {
-	if info, err := os.Stat(s.reader.Key); err != nil || !info.Mode().IsRegular() { // a pipe can be read only once
+	if !s.reader.canReadKeyTwice() {
 		return none
 	}
 	usage, err := s.reader.Usage(ctx, p, nil)
@@ -88,7 +103,9 @@ func (sel selection) removeFrom(entries []govern.Alternative) (kept []govern.Alt
 			continue
 		}
 		kept = append(kept, entry)
-		sameImage := func(build govern.Alternative) bool { return buildmatch.SameImage(entry, build) }
+		sameImage := func(build govern.Alternative) bool {
+			return buildmatch.SameImage(entry, build) || (entry.Name != "" && entry.Name == build.Name)
+		}
 		if sel.mayBeAllowedBy(entry) {
 			cautions.Addf(gate.WarnStillAllowed, "this remaining entry may still allow the build: %s", &entry)
 		} else if slices.ContainsFunc(sel.builds, sameImage) {

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"time"
@@ -174,8 +173,7 @@ func (s *Session) listLosses(ctx context.Context, p *Plan) {
 		return
 	}
 	p.LosesIncomplete = true
-	// The key is read twice, here and to sign the statement, which a pipe does not allow.
-	if info, err := os.Stat(s.reader.Key); err != nil || !info.Mode().IsRegular() {
+	if !s.reader.canReadKeyTwice() {
 		p.Says = append(p.Says, "to list the workloads that lose access, use --dry-run with --key and an approver's key file")
 		return
 	}

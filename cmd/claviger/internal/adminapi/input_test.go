@@ -49,6 +49,7 @@ func TestBadRequests(t *testing.T) {
 			`{"rotate": true, "dry_run": true}`:   `unknown field "dry_run"`,
 			`{"rotate": false, "rotate": true}`:   "twice",
 			`{"rotate": true, "revoke": ""}`:      "exactly one",
+			`{"allow": "", "entry_only": true}`:   "only with revoke",
 			`{"rotate": true, "new": true}`:       "only with create",
 			`{"rotate": true, "expires": "soon"}`: "date",
 			`{"allow": ""}`:                       "allow",

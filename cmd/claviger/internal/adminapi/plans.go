@@ -23,6 +23,8 @@ type planRequest struct {
 	After   *api.ID  `json:"after"`
 	Include []api.ID `json:"include"`
 	Expires string   `json:"expires"`
+
+	EntryOnly bool `json:"entry_only"`
 }
 
 func (r *request) planChange(ctx context.Context) (reply, error) {
@@ -75,6 +77,8 @@ func (in *planRequest) check() error {
 		return invalidf("name goes only with allow")
 	case len(in.Include) > 0 && in.Revoke == nil:
 		return invalidf("include goes only with revoke")
+	case in.EntryOnly && in.Revoke == nil:
+		return invalidf("entry_only goes only with revoke")
 	}
 	return nil
 }
@@ -103,6 +107,7 @@ func (r *request) changeOf(in *planRequest) (change admin.Change, warnings []str
 			include = append(include, hash.String())
 		}
 		target, err := admin.ParseTarget(*in.Revoke)
+		target.EntryOnly = in.EntryOnly
 		return admin.Revoke(r.nameOrID(), target, include...), nil, err
 	}
 	return admin.Rotate(r.nameOrID(), admin.Rotation{}), nil, nil

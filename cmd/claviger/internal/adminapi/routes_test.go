@@ -113,6 +113,21 @@ func TestRevokedBuildReturnsOnlyOnRequest(t *testing.T) {
 	})
 }
 
+func TestRevocationCoversEveryFirmware(t *testing.T) {
+	withCluster(t, 1, func(s *testCluster) {
+		guestOn := func(firmware string) string {
+			return "TD:" + strings.Repeat(firmware, 96) + " RTMR0:" + strings.Repeat("1", 96) + " RTMR1:" + strings.Repeat("2", 96) + " RTMR2:" + strings.Repeat("3", 96)
+		}
+		for _, firmware := range []string{"a", "b", "c"} {
+			s.planAndApprove(toJSON(object{"allow": guestOn(firmware)}))
+		}
+		s.planAndApprove(toJSON(object{"revoke": guestOn("a"), "entry_only": true}))
+		s.bob.get(shopPath).wantField("document.allow.2.tdx.mrtd", strings.Repeat("b", 96))
+		s.planAndApprove(toJSON(object{"revoke": guestOn("b")}))
+		s.bob.get(shopPath).wantField("document.allow.2", nil)
+	})
+}
+
 func TestWaitingRevocationIsKept(t *testing.T) {
 	withCluster(t, 1, func(s *testCluster) {
 		earlier := s.alice.planChange(rotateRequest)

@@ -40,8 +40,10 @@ func (s *session) allowsSameImage(entry govern.Alternative, b api.Build) bool {
 // warnOfSameImage names the current entries through which a build's image obtains keys, although they refuse the build.
 func (s *session) warnOfSameImage(b api.Build) (warnings []string) {
 	name := s.standingOf(line{Build: b}).Name
-	for i, entry := range govern.InForce(s.history).Allow {
-		isRevokedWithIt := name != "" && entry.Name == name
+	entries := govern.InForce(s.history).Allow
+	own := slices.DeleteFunc(slices.Clone(entries), func(entry govern.Alternative) bool { return !mayAllow(entry, b) })
+	for i, entry := range entries {
+		isRevokedWithIt := (name != "" && entry.Name == name) || buildmatch.HasBuildOf(entry, own)
 		if !mayAllow(entry, b) && !isRevokedWithIt && s.allowsSameImage(entry, b) {
 			warnings = append(warnings, fmt.Sprintf("entry %d may allow the same image on other firmware or machines", i+1))
 		}
@@ -53,14 +55,16 @@ func (s *session) warnOfSameImage(b api.Build) (warnings []string) {
 // name the policy by its id, because another policy may have taken its name.
 func (s *session) adviseRevocation(b api.Build) (advice []string) {
 	key := remedy.Path(cmp.Or(s.keyFile, "YOUR_KEY"))
+	var covered []govern.Alternative // by the commands so far
 	for i, entry := range govern.InForce(s.history).Allow {
-		if !mayAllow(entry, b) && !s.allowsSameImage(entry, b) {
+		if (!mayAllow(entry, b) && !s.allowsSameImage(entry, b)) || buildmatch.HasBuildOf(entry, covered) {
 			continue
 		}
 		if !buildmatch.IdentifiesBuild(entry) {
 			advice = append(advice, fmt.Sprintf("edit entry %d, which also allows other builds; see docs/how-to/revoke.md", i+1))
 			continue
 		}
+		covered = append(covered, entry)
 		command := fmt.Sprintf("claviger policy revoke %s %s --key %s%s --dry-run", s.policy.ID, buildmatch.Label(entry), key, s.cluster.SameCluster())
 		if !slices.Contains(advice, command) {
 			advice = append(advice, command)

@@ -42,10 +42,12 @@ func TestImageOnOtherFirmwareIsNotForgotten(t *testing.T) {
 	entries := []govern.Alternative{
 		{TDX: &govern.TDX{MRTD: "f1", RTMR1: "aa", RTMR2: "bb"}},
 		{TDX: &govern.TDX{MRTD: "f2", RTMR1: "aa", RTMR2: "bb"}}, // other firmware
+		{TDX: &govern.TDX{MRTD: "f1", RTMR1: "dd", RTMR2: "bb"}}, // another kernel or disk size, which needs its own command
 		{TDX: &govern.TDX{MRTD: "f1", RTMR1: "aa", RTMR2: "cc"}}, // another image
 	}
 	for revoked, want := range []map[string]int{
-		{"REVOKED": 0, "WARNING": 1, "entry 2 may allow the same image": 1, "policy revoke": 2},
+		{"REVOKED": 0, "WARNING": 1, "entry 3 may allow the same image": 1, "entry 2 may": 0, "policy revoke": 2},
+		{"REVOKED": 1, "WARNING": 1, "may allow the same image": 2, "policy revoke": 2},
 		{"REVOKED": 1, "WARNING": 1, "entry 1 may allow the same image": 1, "policy revoke": 1},
 		{"REVOKED": 1, "WARNING": 0, "policy revoke": 0},
 	} {

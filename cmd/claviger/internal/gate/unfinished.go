@@ -80,8 +80,12 @@ func (c *check) adviseRevocation(removal history.Removal) string {
 	if !buildmatch.IdentifiesBuild(removal.Entry) || !removal.IsWhole() {
 		return "Make that change again with 'claviger policy propose" + expires + "', and have it approved first"
 	}
+	build := buildmatch.ID(removal.Entry)
+	if d := removal.Statement().Document; d != nil && buildmatch.HasBuildOf(removal.Entry, d.Allow) {
+		build += " --entry-only"
+	}
 	return fmt.Sprintf("Sign it again, and have it approved first: claviger policy revoke %s %s%s%s --key …",
-		c.Reference, buildmatch.ID(removal.Entry), expires, c.SameCluster)
+		c.Reference, build, expires, c.SameCluster)
 }
 
 // otherExpiry returns the flag, if any is needed, that makes a new proposal differ from the signers' earlier attempts.

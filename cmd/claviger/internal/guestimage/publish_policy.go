@@ -144,17 +144,33 @@ func (p *publisher) allowImage(ctx context.Context, target *deployment, platform
 		})
 	}
 	p.result.Name = admin.NameOfImage(cmp.Or(plan.Document, plan.InForce), builds)
-	for _, entry := range admin.OtherBuilds(plan.InForce, builds) {
-		label := buildmatch.Label(entry)
-		if label == p.result.Name { // that name would revoke the new image too
-			label = buildmatch.ID(entry)
-		}
-		command := "claviger policy revoke " + p.policy + " " + label + target.commandFlags
-		if buildmatch.IdentifiesBuild(entry) && !slices.Contains(p.result.Revoke, command) {
-			p.result.Revoke = append(p.result.Revoke, command)
-		}
+	for _, build := range revocableBuilds(plan.InForce, builds, p.result.Name) {
+		p.result.Revoke = append(p.result.Revoke, "claviger policy revoke "+p.policy+" "+build+target.commandFlags)
 	}
 	return nil
+}
+
+// revocableBuilds returns the arguments by which 'policy revoke' removes each other build of a document, but never the published image.
+func revocableBuilds(d *govern.Document, published []govern.Alternative, name string) (arguments []string) {
+	var covered []govern.Alternative
+	for _, entry := range admin.OtherBuilds(d, published) {
+		argument := buildmatch.Label(entry)
+		if argument == name {
+			argument = buildmatch.ID(entry)
+		}
+		switch {
+		case !buildmatch.IdentifiesBuild(entry) || buildmatch.HasBuildOf(entry, covered):
+			continue
+		case buildmatch.HasBuildOf(entry, published): // the same image on a former machine
+			argument = buildmatch.ID(entry) + " --entry-only"
+		default:
+			covered = append(covered, entry)
+		}
+		if !slices.Contains(arguments, argument) {
+			arguments = append(arguments, argument)
+		}
+	}
+	return arguments
 }
 
 func (d *deployment) policyID() string { return strings.TrimPrefix(d.constraint, "POLICY:") }

@@ -24,8 +24,10 @@ func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
 	s.runAndExpect(0, publishFirst, isPublished)
 	for _, digit := range []string{"b", "c"} { // an image that is still allowed can be published for another machine
 		s.measureForTDX(digit)
-		s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")
+		s.runAndExpect(0, s.runAndExpect(0, publishUpdate, `claviger (policy revoke \S+ \S+ --entry-only.*)`), "applied")
 	}
+	s.measureForTDX("e") // its former entry stays, so that the next revocation must remove two
+	s.runAndExpect(0, publishUpdate, revocation)
 	// Version 2 replaces version 1, which is then revoked on all machines.
 	s.writeProject("2", "")
 	s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")

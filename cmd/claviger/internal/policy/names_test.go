@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -58,6 +59,48 @@ func (s *testCluster) warningCodes(line string) (codes []string) {
 	return codes
 }
 
+func TestRevocationCoversEveryFirmware(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		allow := func(image string, firmwares ...uint16) (firstID string) {
+			first := len(s.listedBuilds())
+			for _, firmware := range firmwares {
+				s.expectExit(0, "policy allow acme/shop "+guestOn(image, firmware)+bothKeys)
+			}
+			return s.listedBuilds()[first].ID
+		}
+		allow("stays", 0, 1, 2)
+		others := s.listedBuilds()
+		expectFurtherEntries := func(want int) {
+			t.Helper()
+			got := s.listedBuilds()
+			if len(got) != len(others)+want || !reflect.DeepEqual(got[:len(others)], others) {
+				t.Fatalf("the policy allows %v, want %d entries after %v", got, want, others)
+			}
+		}
+
+		s.expectExit(0, "policy revoke acme/shop "+allow("by-id", 0, 1)+bothKeys)
+		expectFurtherEntries(0)
+		allow("by-measurements", 0, 1)
+		s.expectExit(0, "policy revoke acme/shop "+guestOn("by-measurements", 1)+bothKeys)
+		expectFurtherEntries(0)
+
+		revoke := "policy revoke acme/shop " + allow("in-steps", 0, 1, 2) + bothKeys
+		s.expectExit(0, revoke+" --entry-only", "may allow the same image")
+		s.expectExit(0, revoke+" --entry-only", "has already been revoked")
+		expectFurtherEntries(2)
+		s.expectExit(0, revoke, "has been applied")
+		s.expectExit(0, revoke, "has already been revoked")
+		expectFurtherEntries(0)
+
+		// Only RTMR1 differs, as after an update of the kernel, so this may be the build's replacement.
+		oldKernel := allow("kernel", 0)
+		rtmr1 := fmt.Sprintf("%x", sim.Image{Kind: enclave.TDX, Name: "kernel"}.RTMR(1))
+		s.expectExit(0, "policy allow acme/shop "+strings.Replace(guestOn("kernel", 0), rtmr1, strings.Repeat("a", 96), 1)+bothKeys)
+		s.expectExit(0, "policy revoke acme/shop "+oldKernel+bothKeys, "may allow the same image")
+		expectFurtherEntries(1)
+	})
+}
+
 func TestOneNameCoversAllEntriesOfAnImage(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		s.expectExit(0, "policy allow acme/shop "+guestOn("v1", 0)+bothKeys)
@@ -68,7 +111,7 @@ func TestOneNameCoversAllEntriesOfAnImage(t *testing.T) {
 			"shop-2 differs from shop-1 only in", fmt.Sprintf("  rtmr2 %x\n", rtmr2))
 		s.expectNames("", "", "shop-1", "shop-1", "shop-1", "shop-2")
 
-		s.expectExit(0, "policy revoke acme/shop "+s.listedBuilds()[2].ID+" --dry-run", "may allow the same image")
+		s.expectExit(0, "policy revoke acme/shop "+s.listedBuilds()[2].ID+" --entry-only --dry-run", "may allow the same image")
 		s.expectExit(0, "policy revoke acme/shop shop-1"+bothKeys, "revokes   shop-1:")
 		s.expectNames("", "", "shop-2")
 		s.expectExit(0, "policy revoke acme/shop shop-1"+bothKeys, "shop-1 has already been revoked")

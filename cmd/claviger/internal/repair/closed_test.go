@@ -1,12 +1,16 @@
 package repair
 
 import (
+	"fmt"
 	"os"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -241,6 +245,40 @@ func TestBuildIsRevokedBeforeTheReopening(t *testing.T) {
 		s.expectKeys("while the approvers disagree", false, false)
 		s.mustRun("repair acme/shop --revoke v1 --key bob")
 		s.expectKeys("after the repair", false, true)
+	})
+}
+
+// documentWithImage allows the enclave "old", and one VM image on two firmwares.
+func documentWithImage() *govern.Document {
+	d := documentAllowing("old")
+	for firmware := range uint16(2) {
+		image := sim.Image{Kind: enclave.TDX, Name: "guest", Firmware: firmware}
+		rtmr := func(n int) string { return fmt.Sprintf("%x", image.RTMR(n)) }
+		d.Allow = append(d.Allow, govern.Alternative{TDX: &govern.TDX{MRTD: fmt.Sprintf("%x", image.MRTD()), RTMR0: rtmr(0), RTMR1: rtmr(1), RTMR2: rtmr(2)}})
+	}
+	return d
+}
+
+func TestRepairRevokesAnImageOnEveryFirmware(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		d := documentWithImage()
+		s.proposeAndApprove(s.proposeCommand(d))
+		s.loseChanges(func() {})
+		s.mustRun("repair acme/shop --revoke " + buildmatch.ID(d.Allow[1]) + bothKeys)
+		if allowed := govern.InForce(must(govern.Trace(new(s.readPolicy())))).Allow; len(allowed) != 1 || allowed[0].SGX == nil {
+			s.t.Errorf("the policy allows %v, want only the enclave", allowed)
+		}
+	})
+}
+
+func TestAdviceRepeatsTheRemovalOfOneFirmware(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		d := documentWithImage()
+		s.proposeAndApprove(s.proposeCommand(d))
+		removal := buildmatch.ID(d.Allow[1]) + " --entry-only"
+		s.mustRun("policy revoke acme/shop " + removal + " --key alice")
+		s.restoreWithoutLoss()
+		s.expectExit(1, "key rotate acme/shop --key alice", removal)
 	})
 }
 

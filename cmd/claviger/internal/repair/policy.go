@@ -420,7 +420,7 @@ func (r *policyRepair) withoutRevoked() (*govern.Document, error) {
 		if label == "" || !slices.ContainsFunc(r.history.Documents(), wasAllowed) {
 			return nil, fmt.Errorf("--revoke %q: no build has had this name or id; see 'claviger policy show %s'", label, r.reference())
 		}
-		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), selects)
+		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), admin.OnEveryFirmware(label, selects, r.document, r.history.Documents()))
 	}
 	return d.Normal()
 }

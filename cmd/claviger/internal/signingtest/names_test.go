@@ -39,7 +39,7 @@ func (d document) nameOf(build string) string {
 	return d.Allow[at].Name
 }
 
-// revokeByName checks that an applied revocation has removed the entries with a name, and no others.
+// revokeByName checks that an applied revocation has removed the images with a name on all firmware, and no others.
 func (w *world) revokeByName(s step, name string) {
 	before := w.model.current.document
 	last := lastOf(w.model.history)
@@ -48,8 +48,15 @@ func (w *world) revokeByName(s step, name string) {
 		return
 	}
 	w.noteEvent("a revocation by name", true)
+	codeOf := func(e entry) string {
+		image, _, _ := strings.Cut(e.buildName(), "@")
+		return image
+	}
 	for _, e := range before.Allow {
-		if stays := slices.Contains(w.model.current.buildNames(), e.buildName()); stays == (e.Name == name) {
+		namesItsCode := func(other entry) bool { return other.Name == name && codeOf(other) == codeOf(e) }
+		identifiesCode := e.buildName() != vendor && e.buildName() != guestImage // several different entries can have these names
+		isMeant := e.Name == name || (identifiesCode && slices.ContainsFunc(before.Allow, namesItsCode))
+		if stays := slices.Contains(w.model.current.buildNames(), e.buildName()); stays == isMeant {
 			w.report(violationf("names/revoke", "after the revocation of %s, %s is allowed: %t", name, e.buildName(), stays))
 		}
 	}

@@ -160,6 +160,9 @@ func (w *world) changeBuild(s step) {
 	args := []string{"policy", s.verb(), w.model.name, constraint}
 	if s.verb() == "allow" {
 		args = append(args, "--bring-back")
+	} else { // a script revokes an image on one firmware, which is the harder case for the gate
+		request["entry_only"] = true
+		args = append(args, "--entry-only")
 	}
 	if name := s.option("name"); name != "" {
 		request["name"] = name
