@@ -95,7 +95,8 @@ func (c *screen) checkCounter(ctx context.Context, s *state, counter uint64, cal
 		return nil, noSuchVersion("the approvers of the policy have retired key version %d and all before it", s.Live.Retired)
 	case counter <= s.Live.Disabled:
 		return nil, api.NewProblem(api.CodeDisabled,
-			fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", counter, c.policyID()))
+			fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'"+
+				"; a revoked build that has had this version could then forge data", counter, c.policyID()))
 	}
 	return s, nil
 }

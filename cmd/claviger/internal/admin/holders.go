@@ -68,13 +68,9 @@ func integrityNote(h *api.PolicyHolder) string {
 
 // warnOfRootChange warns if a rotation gives an existing key version a different root.
 func (p *Plan) warnOfRootChange() {
-	st := p.Parsed
-	if st.Kind != govern.RotateKeys || st.Generation == 0 || st.Counter > p.Current.Counter {
-		return
-	}
-	if root := p.Current.RootOf(st.Counter); root != st.Generation {
+	if st := p.Parsed; p.changesRoot() {
 		const format = "version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders"
-		p.warn(gate.Warning{Code: gate.WarnKeysChange, Text: fmt.Sprintf(format, st.Counter, root, st.Name)})
+		p.warn(gate.Warning{Code: gate.WarnKeysChange, Text: fmt.Sprintf(format, st.Counter, p.Current.RootOf(st.Counter), st.Name)})
 	}
 }
 

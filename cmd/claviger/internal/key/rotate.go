@@ -58,7 +58,6 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 func keyDisableCommand(s *cli.Streams) *cobra.Command {
 	var f approval.StepFlags
 	var counter uint64
-	var holders []api.PolicyHolder
 	cmd := stepCommand(s, &f, &cobra.Command{
 		Use: "disable POLICY", Short: "Disable old key versions (reversible with 'key enable')",
 		Long: `Makes the cluster refuse the given key version and all earlier ones. Nothing is lost: 'claviger key enable' restores the same keys.
@@ -67,14 +66,8 @@ func keyDisableCommand(s *cli.Streams) *cobra.Command {
 list is complete only after every workload has restarted.`,
 		Example: "  claviger key disable acme/orders --key-version 1 --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
-		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
-			if f.Signs() {
-				holders, err = f.Holders(cmd.Context(), args[0])
-			}
-			return err
-		},
 	}, func(args []string) admin.Change {
-		return admin.Disable(args[0], counter, holders)
+		return admin.Disable(args[0], counter)
 	})
 	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to disable")
 	cli.Renamed(cmd.Flags(), "counter", "key-version")
@@ -84,7 +77,8 @@ list is complete only after every workload has restarted.`,
 func keyEnableCommand(s *cli.Streams) *cobra.Command {
 	return stepCommand(s, new(approval.StepFlags), &cobra.Command{
 		Use: "enable POLICY", Short: "Re-enable a policy's disabled key versions",
-		Long:    "Makes all disabled versions available again. Blocked workloads resume automatically. Retired versions cannot be restored.",
+		Long: `Makes all disabled versions available again. Blocked workloads resume automatically. Retired versions cannot be restored.
+While a version is enabled, a revoked build that has had it can forge data under it.`,
 		Example: "  claviger key enable acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 	}, func(args []string) admin.Change {

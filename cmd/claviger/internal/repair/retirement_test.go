@@ -87,3 +87,21 @@ func TestLostRetirementIsRepeatedUnderTodaysRules(t *testing.T) {
 		})
 	}
 }
+
+func TestEverySignerSeesTheEffectsOnKeys(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.mustGetKey("new", 1)
+		for _, step := range []struct{ command, says string }{
+			{"key rotate acme/shop", "encrypted disks KEEP THEIR KEY"},
+			{"key disable acme/shop --key-version 1", "STOPS named:db"},
+			{"key enable acme/shop", "can FORGE data"},
+			{"key disable acme/shop --key-version 1", "STOPS named:db"},
+			{"key retire acme/shop --key-version 1 --lose-data-unsafe", "still needed by named:db"},
+		} {
+			s.mustRun(step.command+" --key alice", step.says)
+			hash := govern.Hash([]byte(s.readPolicy().Open[0].Statement)).String()
+			s.mustRun("policy approve acme/shop --key bob --proposal "+hash, step.says, "has been applied")
+		}
+	})
+}

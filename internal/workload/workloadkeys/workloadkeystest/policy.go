@@ -115,7 +115,8 @@ func (k *Keys) At(_ context.Context, name, purpose string, version uint64) (secr
 	}
 	if version <= k.policy.live.Disabled {
 		k.policy.holds[workloadkeys.Holder{Kind: api.HolderAsked, Name: name}] = version
-		return secret.Key{}, api.NewProblem(api.CodeDisabled, fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", version, k.policy.name))
+		return secret.Key{}, api.NewProblem(api.CodeDisabled, fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'"+
+			"; a revoked build that has had this version could then forge data", version, k.policy.name))
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d", k.policy.name, name, purpose, version))
 	return secret.New(sum[:])
