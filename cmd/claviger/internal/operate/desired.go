@@ -260,10 +260,8 @@ func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi
 	if err != nil {
 		return stage, err
 	}
-	admin := d.access[slices.IndexFunc(d.access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin })]
 	stage.Files[manageapi.ConfigFile] = config
-	stage.Files[manageapi.AccessFile] = d.access.Marshal()
-	stage.Files[manageapi.SetupKeyFile] = fmt.Appendln(nil, admin.Key)
+	maps.Copy(stage.Files, keyFilesOf(d.access))
 	stage.Files[timeservers.File] = timeservers.Marshal(d.spec.TimeServers)
 	if key := d.findJoinKey(joinKey); key != nil && publicKeyOfSeedFile(key) == joinKey && !m.Functions {
 		stage.Files[manageapi.JoinKeyFile] = key
@@ -272,6 +270,12 @@ func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi
 		stage.Files[manageapi.ClusterFile], err = d.clusterFileOf(m)
 	}
 	return stage, err
+}
+
+// keyFilesOf returns the files that make a machine accept exactly these management keys, of which one must be an admin.
+func keyFilesOf(access manageapi.Access) map[string][]byte {
+	admin := access[slices.IndexFunc(access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin })]
+	return map[string][]byte{manageapi.AccessFile: access.Marshal(), manageapi.SetupKeyFile: fmt.Appendln(nil, admin.Key)}
 }
 
 // changesOf returns the files that differ on a machine. They are split into those that can be sent now, and those that

@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusteradmin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterfolder"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -45,8 +46,8 @@ func newGrants(status manageapi.Status, wanted manageapi.Access) manageapi.Acces
 	return slices.DeleteFunc(slices.Clone(wanted), func(g manageapi.Grant) bool { return roles[g.Key.String()].Includes(g.Role) })
 }
 
-// checkGrants refuses to grant a management key if nobody reads the plan. The machines that would get no further key still revoke
-// theirs, because one lying machine could otherwise block a revocation on all. A restore is exempt, because its disks may be older
+// checkGrants refuses to grant a management key if nobody reads the plan. It still revokes keys, because the new key may replace
+// a stolen one, and one lying machine could otherwise block a revocation on all. A restore is exempt, because its disks may be older
 // than a grant.
 func (a *applier) checkGrants(ctx context.Context, machines []probedMachine) error {
 	if !a.yes || a.bringBack || a.dryRun || a.restore != nil {
@@ -57,24 +58,70 @@ func (a *applier) checkGrants(ctx context.Context, machines []probedMachine) err
 		return err
 	}
 	var grants []string
-	var others []probedMachine
+	var revocations []step
 	for _, m := range machines {
 		lacking := newGrants(m.status, listed)
-		if len(lacking) == 0 {
-			others = append(others, m)
-		}
 		for _, g := range lacking {
 			grants = append(grants, fmt.Sprintf("grant %s to %s (%.16s…) on %s", g.Role, g.Name, g.Key, m))
+		}
+		for _, revocation := range a.planRevocations([]probedMachine{m}) {
+			if len(lacking) > 0 {
+				revocation = a.revocationWithoutGrants(m)
+			}
+			revocations = append(revocations, revocation)
 		}
 	}
 	if len(grants) == 0 {
 		return nil
 	}
 	refusal := fmt.Errorf("--yes grants no management key, because it may be a REVOKED one from an outdated cluster.yaml:\n%s\n"+
-		"NO KEY WAS REVOKED on these machines either. If you expect the grants, run the command without --yes, or add --bring-back.\n"+
+		"If you expect the grants, run the command without --yes, or add --bring-back.\n"+
 		"Keep that flag out of a pipeline, because it also lets a revoked node build return",
 		strings.Join(grants, "\n"))
-	return errors.Join(a.executeRevocations(ctx, a.planRevocations(others)), refusal)
+	if len(revocations) == 0 {
+		return refusal
+	}
+	if err := a.executeRevocations(ctx, revocations); err != nil {
+		return errors.Join(refusal, err)
+	}
+	if err := a.checkRevoked(ctx); err != nil {
+		return errors.Join(refusal, err)
+	}
+	return fmt.Errorf("%w.\nThe keys that %s no longer lists WERE REVOKED. The rest of the file was not applied", refusal, clusterspec.File)
+}
+
+func (a *applier) revocationWithoutGrants(m probedMachine) step {
+	return step{
+		text: fmt.Sprintf("revoke management keys of %s at %s%s", m, m.Management(), describeAccess(m.status, a.keptAccess(m.status))),
+		run:  func(ctx context.Context) error { return a.narrowKeys(ctx, m.Machine) },
+	}
+}
+
+// keptAccess returns the keys that both cluster.yaml and a machine list, each with the lower of its two roles.
+func (a *applier) keptAccess(status manageapi.Status) (kept manageapi.Access) {
+	roles := rolesOf(status)
+	for _, g := range a.access {
+		if current := roles[g.Key.String()]; !current.Includes(g.Role) {
+			g.Role = current
+		}
+		if g.Role != "" {
+			kept = append(kept, g)
+		}
+	}
+	return kept
+}
+
+// narrowKeys is like replaceKeys, but grants nothing. The connection's own key must stay an admin, which also prevents a lockout.
+func (a *applier) narrowKeys(ctx context.Context, to clusterspec.Machine) error {
+	m := a.probeMachine(ctx, to)
+	if m.problem != nil {
+		return m.problem
+	}
+	kept := a.keptAccess(m.status)
+	if kept.RoleOf(publicKeyHex(m.key)) != manageapi.Admin {
+		return errors.New("NO KEY WAS REVOKED there, because none of your keys would remain an admin without the grants")
+	}
+	return a.sendPublic(ctx, m, manageapi.Stage{Files: keyFilesOf(kept)})
 }
 
 // formerConstraints returns constraints that the node policy once had. The cluster keeps no such list, so they come from the

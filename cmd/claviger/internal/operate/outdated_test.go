@@ -3,6 +3,7 @@
 package operate
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
@@ -44,7 +45,8 @@ func TestYesBringsBackNoManagementKey(t *testing.T) {
 	outdated := l.readFile("production/cluster.yaml")
 	l.wantOutput(0, "grant admin to carol", apply+bringBack)
 
-	// The first file only lacks Carol. The second replaces her key, so the outdated file would also revoke one.
+	// The first file only lacks Carol. The second replaces her key, so the outdated file also revokes one.
+	var withoutBoth string
 	for _, successors := range [][]string{nil, {"dave"}} {
 		l.editSpec(func(s *clusterspec.Spec) {
 			delete(s.Access, "carol")
@@ -53,11 +55,45 @@ func TestYesBringsBackNoManagementKey(t *testing.T) {
 			}
 		})
 		l.wantOutput(0, "1 node votes", apply+bringBack)
-		current := l.vms["a"].readFile("access")
+		withoutBoth = cmp.Or(withoutBoth, l.vms["a"].readFile("access"))
 		l.writeFile("production/cluster.yaml", outdated)
 		l.wantOutput(1, "--yes grants no management key", apply)
-		if now := l.vms["a"].readFile("access"); now != current || strings.Contains(now, carol) {
-			t.Errorf("after the outdated file, the node accepts:\n%s\nwant:\n%s", now, current)
+		if now := l.vms["a"].readFile("access"); now != withoutBoth || strings.Contains(now, carol) {
+			t.Errorf("after the outdated file, the node accepts:\n%s\nwant:\n%s", now, withoutBoth)
 		}
 	}
+}
+
+func TestYesRevokesAKeyWithoutGrantingItsSuccessor(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	accepted := func() string { return l.vms["a"].readFile("access") + l.vms["a"].readFile("setup.pub") }
+	stolen, lowered, successor := l.newKey("stolen.key"), l.newKey("dave.key"), l.newKey("new.key")
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Access["carol"] = clusterspec.Grant{Key: stolen, Role: "admin"} // as the first admin, she is also in setup.pub
+		s.Access["dave"] = clusterspec.Grant{Key: lowered, Role: "admin"}
+	})
+	l.wantOutput(0, "grant admin to carol", apply+bringBack)
+
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Access["carol"] = clusterspec.Grant{Key: successor, Role: "admin"}
+		s.Access["dave"] = clusterspec.Grant{Key: lowered, Role: "backup"}
+	})
+	l.mustMatch(l.wantOutput(1, "--yes grants no management key", apply), `(WERE REVOKED)`)
+	narrowed := accepted()
+	if strings.Contains(narrowed, stolen) || strings.Contains(narrowed, successor) || !strings.Contains(narrowed, "backup "+lowered) {
+		t.Errorf("the node accepts:\n%s\nwant neither of Carol's keys, and Dave's for backups", narrowed)
+	}
+
+	// The only admin key cannot be revoked before its successor is granted.
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Access = map[string]clusterspec.Grant{"new": {Key: successor, Role: "admin"}}
+	})
+	withNewKey := apply + " --management-key @new.key"
+	out := l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", withNewKey)
+	if now := accepted(); now != narrowed || strings.Contains(out, "WERE REVOKED") {
+		t.Errorf("the node accepts:\n%s\nwant no change, and no claim of one in:\n%s", now, out)
+	}
+	l.wantOutput(0, "All machines of cluster.yaml have revoked", withNewKey+bringBack)
 }
