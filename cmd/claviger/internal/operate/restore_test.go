@@ -76,6 +76,30 @@ func (l *deployment) syncFolder(from, to string) {
 	}
 }
 
+func TestRestoreSignsNothingThatItsJournalLacks(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	key := l.deriveKey()
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
+	l.replaceMachines("a")
+
+	// The restore must still be able to read the journal. Nothing is appended to one in UTF-16, even by root.
+	saved := l.readFile("bob.key.journal")
+	wide := []byte{0xff, 0xfe}
+	for _, b := range []byte(saved) {
+		wide = append(wide, b, 0)
+	}
+	l.writeFile("bob.key.journal", string(wide))
+	restore := restoreOf("monday.zip")
+	l.wantOutput(1, "the journal cannot be written", restore+asAlice+asBob)
+	l.mustMatch(l.wantOutput(4, "Missing: bob", restore+asAlice), `(was taken on .*may have a later history)`)
+
+	l.writeFile("bob.key.journal", saved)
+	l.wantOutput(0, "1 node votes", restore+asAlice+asBob)
+	l.wantKey(key)
+}
+
 func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -116,7 +116,8 @@ func (r *Restore) checkRecords() error {
 	if at < 0 {
 		return nil
 	}
-	fmt.Fprintf(r.progressWriter(), "%s was taken on %s.\n", cli.OneLine(r.options.snapshotName), records[at].Taken.Format(time.RFC3339))
+	fmt.Fprintf(r.progressWriter(), "%s was taken on %s. That date is only the snapshot's: a node or its disk may have a later history, which the restore then continues.\n",
+		cli.OneLine(r.options.snapshotName), records[at].Taken.Format(time.RFC3339))
 	if records[at].NoQuorum {
 		r.Streams.Notice("warning: the snapshot was taken without a quorum, so it may lack changes from before that time")
 	}

@@ -120,6 +120,30 @@ func TestNothingIsSentThatItsJournalLacks(t *testing.T) {
 	})
 }
 
+func TestRepairSendsNothingThatItsJournalLacks(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("old", "new"))
+		s.loseChanges(func() { s.proposeAndApprove(s.allowCommand("new")) })
+		before := s.readPolicy().Last
+
+		// The repair must still be able to read the journal. Nothing is appended to one in UTF-16, even by root.
+		saved := must(os.ReadFile("bob.journal"))
+		wide := []byte{0xff, 0xfe}
+		for _, b := range saved {
+			wide = append(wide, b, 0)
+		}
+		panicOnError(os.WriteFile("bob.journal", wide, 0o600))
+		s.expectExit(1, "repair"+bothKeys, "the journal cannot be written")
+		if p := s.readPolicy(); p.Last != before || len(p.Open) > 0 {
+			s.t.Error("the cluster has received a statement")
+		}
+
+		panicOnError(os.WriteFile("bob.journal", saved, 0o600))
+		s.mustRun("repair" + bothKeys)
+		s.expectKeys("after the repair", false, true)
+	})
+}
+
 func TestRepairIsInterruptedAtEachRequest(t *testing.T) {
 	testtier.Long(t)
 	reached := map[int]bool{} // how many steps were left
