@@ -36,8 +36,8 @@
 //	start [nodes=3] [early] EDITS       create the cluster, the policy and a snapshot
 //	start [blog]                        also create a second policy
 //	start upgraded                      restore the cluster of testdata/upgraded.zip, in which policies did not close
-//	allow, revoke build=B               change one build, such as sgx2 or tdx1@fw2
-//	allow name=N, revoke byname         also name the build, or revoke all entries that have its name
+//	allow, revoke build=B               change one entry, such as sgx2 or tdx1@fw2
+//	allow name=N, revoke byname         also name the build, or revoke all images that have its name
 //	propose, apply [from=C] EDITS       submit a commit's file, or the current one; see document.withEdits
 //	commit as=C                         remember the current file
 //	approve, reject [pick=N]            answer a waiting proposal
