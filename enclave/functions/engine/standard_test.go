@@ -31,7 +31,14 @@ func TestNewerThanNode(t *testing.T) {
 			return [first(new TypeError('no such order')), first(new Missing('row 7')), first(new Error()), thrown(() => JSON.parse('{')).split(':')[0], first(o),
 				new Error('two\nlines').stack.split('\n    at ')[0], (() => { Error.stackTraceLimit = 0; return new Error('none').stack; })()]`,
 			`["TypeError: no such order","Error: row 7","Error","SyntaxError","N: M","Error: two\nlines","Error: none"]`},
-		"a message that cannot be read leaves the frames": {`const e = new Error(); const o = { get message() { throw e; } }; Error.captureStackTrace(o); return /^ +at /.test(o.stack)`, `true`},
+		"an async generator that has ended answers every waiting request": {`const steps = (async function* () { yield await 1; })();
+			const requests = [steps.next(), steps.next(), steps.next(), steps.throw('a'), steps.return(2), steps.next(), steps.return(Promise.reject('b')), steps.next()];
+			return (await Promise.allSettled(requests)).map((r) => r.reason ?? r.value.value ?? r.value.done)`,
+			`[1,true,true,"a",2,true,"b",true]`},
+		"a DOMException is an error":                           {`return [new DOMException('m'), new Error('m'), {}, 1].map(Error.isError)`, `[true,true,false,false]`},
+		"a rest parameter does not count, even as a pattern":   {`return [(...[a]) => 0, (a, ...{ length }) => 0, ([a], { b }) => 0].map((f) => f.length)`, `[0,1,2]`},
+		"a transfer beyond the maximum length is out of range": {`try { new ArrayBuffer(1, { maxByteLength: 2 }).transfer(3); } catch (e) { return e.name; }`, `"RangeError"`},
+		"a message that cannot be read leaves the frames":      {`const e = new Error(); const o = { get message() { throw e; } }; Error.captureStackTrace(o); return /^ +at /.test(o.stack)`, `true`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

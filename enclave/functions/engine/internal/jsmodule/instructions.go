@@ -6,24 +6,35 @@ import "slices"
 type function uint16
 
 const (
+	fnPatternFlags         function = 203  // lre_get_flags
+	fnCaptureCount         function = 207  // lre_get_capture_count
+	fnThrowRangeError      function = 256  // JS_ThrowRangeError
 	fnCreateIteratorResult function = 257  // js_create_iterator_result
 	fnThrowTypeError       function = 259  // JS_ThrowTypeError
 	fnFreeValue            function = 286  // JS_FreeValue
 	fnNewCFunctionData     function = 332  // JS_NewCFunctionData2
 	fnGetProperty          function = 336  // JS_GetPropertyInternal
 	fnThrow                function = 451  // JS_Throw
+	fnThrowSyntaxError     function = 469  // JS_ThrowSyntaxError
 	fnToBoolFree           function = 484  // JS_ToBoolFree
 	fnToObject             function = 548  // JS_ToObject
 	fnIteratorClose        function = 593  // JS_IteratorClose
 	fnCopyDataProperties   function = 615  // JS_CopyDataProperties
+	fnParseError           function = 632  // js_parse_error
 	fnPromiseResolve       function = 750  // js_promise_resolve
 	fnPushScope            function = 770  // push_scope
 	fnEmitOp               function = 775  // emit_op
 	fnEmitU16              function = 776  // emit_u16
 	fnEmitAtom             function = 777  // emit_atom
+	fnFreeRegistryEntry    function = 861  // js_finrec_free
 	fnPromiseThen          function = 912  // perform_promise_then
 	fnIndexOfChar          function = 950  // string_indexof_char
 	fnIsStandardRegExp     function = 951  // js_is_standard_regexp
+	fnDeleteMapRecord      function = 989  // map_delete_record
+	fnResumeGenerator      function = 1026 // js_async_generator_resume_next
+	fnResolveGenerator     function = 1027 // js_async_generator_resolve
+	fnSettleRequest        function = 1029 // js_async_generator_resolve_or_reject
+	fnResolveLabels        function = 1056 // resolve_labels
 	fnParseStatement       function = 1070 // js_parse_statement_or_decl
 	fnParseAssignExpr      function = 1074 // js_parse_assign_expr2
 	fnEmitGoto             function = 1080 // emit_goto

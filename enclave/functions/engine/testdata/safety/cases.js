@@ -144,3 +144,145 @@ export function lackOfMemoryCanBeCaught() {
 	}
 	expect(eval('exhaust()'), 'out of memory');
 }
+
+// outcome returns the name of the error that run throws.
+function outcome(run) {
+	try { run(); } catch (e) { return e.name; }
+	return 'no error';
+}
+
+export function bytesOfResizedBuffer() {
+	const buffer = new ArrayBuffer(400, { maxByteLength: 1000 }), view = new Uint8Array(buffer, 1).fill(97);
+	for (const length of [3, 0, 900]) {
+		buffer.resize(1 + length);
+		view.fill(98);
+		expect(new TextDecoder().decode(view), 'b'.repeat(length));
+	}
+}
+
+export function clearMapThatHoldsItsIterator() {
+	const map = new Map([['cursor', null], ['current', 1], ['last', 2]]);
+	map.set('cursor', map.keys());
+	map.get('cursor').next();
+	map.get('cursor').next();
+	map.delete('current');
+	map.clear();
+	expect(map.size, 0);
+	expect([...map.set('new', 41)].join(), 'new,41');
+}
+
+export function unregisterFreesAnotherTarget() {
+	const registry = new FinalizationRegistry(() => {}), token = {}, kept = {};
+	(() => {
+		const inner = {};
+		registry.register(kept, inner, token);
+		registry.register(inner, 'inner');
+		registry.register(kept, 'last', token);
+	})();
+	expect(registry.unregister(token), true);
+	expect(registry.unregister(token), false);
+}
+
+export function patternReplacedDuringDeletion() {
+	const pattern = /a+/g;
+	Object.defineProperty(pattern, 'constructor', { get() {
+		pattern.lastIndex = { valueOf() { pattern.compile('(b)(b)', 'g'); return 0; } };
+		return RegExp;
+	} });
+	pattern.compile('a', 'g'); // the literal no longer shares the compiled pattern
+	expect('aabbc'.replace(pattern, ''), 'aac');
+}
+
+export function longSubstringAsKeyAndDescription() {
+	const digits = ('0'.repeat(2000) + '41999').slice(0, 2002), index = { [digits]: true };
+	expect(parseInt(Symbol(digits).description), 41);
+	expect(index['0'.repeat(2000) + '41'], true);
+}
+
+// A substring points to its whole text. Together, these texts exceed the memory limit.
+export function longSubstringAsKeyFreesItsText() {
+	const line = 'x'.repeat(1 << 10);
+	for (let i = 0; i < 100; i++) void { [line.repeat(1 << 10).slice(0, 2000)]: true };
+}
+
+export function appendToFormerKey() {
+	const usedAsKey = (...parts) => {
+		const key = parts.join('');
+		return { [key]: true }[key] && key;
+	};
+	const longer = usedAsKey('user', '7') + ':';
+	expect({ [longer]: 41 }[['user', '7:'].join('')], 41);
+}
+
+export function closureInParametersOfGenerator() {
+	const kept = [];
+	abandon(function* (state, _ = kept.push(() => state.n)) { yield; }, { n: 41 });
+	collect();
+	expect(kept[0](), 41);
+}
+
+export function evalInParametersWithoutVariables() {
+	const run = new Function('n', 'return [(({} = n += eval("n")) => n)(), (({} = n += eval(...["1"])) => n)()]');
+	expect(run(20).join(), '40,41');
+}
+
+export function newSuperCall() {
+	const compile = (expression) => outcome(() => new Function(`(class extends Object { constructor() { 1, [2, ${expression}]; } })`));
+	expect(compile('new super()'), 'SyntaxError');
+	expect(compile('super(), new super.constructor(), new (super())()'), 'no error');
+}
+
+export function awaitUsingOutsideAsyncFunction() {
+	const loop = 'for (await using item of []);';
+	expect(outcome(() => new Function(`class C { static { ${loop} } }`)), 'SyntaxError');
+	expect(outcome(() => new Function(`async () => { ${loop} }; (async function* () { ${loop} })`)), 'no error');
+}
+
+// The compiler numbers a function's variables with 16 bits.
+export function tooManyVariables() {
+	const names = (prefix, length) => Array.from({ length }, (_, i) => prefix + i).join();
+	const compile = (parameters, variables, rest) =>
+		outcome(() => new Function(names('p', parameters), `var ${names('v', variables)}; ${rest}`));
+	expect(compile(0, 65535, 'return arguments'), 'SyntaxError');
+	expect(compile(50, 65500, 'eval("")'), 'SyntaxError');
+	expect(compile(0, 65534, ''), 'no error');
+}
+
+export function tooManyVariablesAroundEval() {
+	const names = (prefix, length) => Array.from({ length }, (_, i) => prefix + i).join();
+	const run = new Function(names('p', 100), `return function* () { var ${names('v', 65500)}; eval("p99"); }`)();
+	expect(outcome(() => run().next()), 'SyntaxError'); // the frame of a plain function would not fit on the stack
+}
+
+// functionsOnStack returns what a stack trace tells about the functions that are running.
+function functionsOnStack() {
+	Error.prepareStackTrace = (_, sites) => sites.map((site) => site.getFunction());
+	const { stack } = new Error();
+	Error.prepareStackTrace = undefined;
+	return stack.filter((f) => f !== undefined);
+}
+
+const functionsAtTopLevel = functionsOnStack();
+
+export async function internalFunctionsInStackTrace() {
+	expect(functionsAtTopLevel.map((f) => f.name).join(), 'functionsOnStack');
+	async function* resumed() {
+		await null;
+		yield functionsOnStack();
+	}
+	expect((await resumed().next()).value.map((f) => f.name).join(), 'functionsOnStack,resumed');
+}
+
+export async function asyncGeneratorResumedWhileItYields() {
+	const steps = (async function* () {
+		yield 'first';
+		yield await new Promise((resolve) => setTimeout(resolve, 0, 41));
+	})();
+	let second;
+	Object.defineProperty(Object.prototype, 'then', { configurable: true, get() {
+		delete Object.prototype.then;
+		second = steps.next();
+	} });
+	await steps.next();
+	expect((await second).value, 41);
+}
