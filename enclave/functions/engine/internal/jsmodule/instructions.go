@@ -6,8 +6,10 @@ import "slices"
 type function uint16
 
 const (
+	fnNormalize            function = 166  // unicode_normalize
 	fnPatternFlags         function = 203  // lre_get_flags
 	fnCaptureCount         function = 207  // lre_get_capture_count
+	fnThrowOutOfMemory     function = 236  // JS_ThrowOutOfMemory
 	fnThrowRangeError      function = 256  // JS_ThrowRangeError
 	fnCreateIteratorResult function = 257  // js_create_iterator_result
 	fnThrowTypeError       function = 259  // JS_ThrowTypeError

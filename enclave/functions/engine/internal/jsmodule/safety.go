@@ -148,6 +148,13 @@ var safetyCorrections = []meter.Correction{
 		}, keepFrameFunction, []byte{0x0b}),
 	},
 
+	// When memory runs out, js_string_normalize fails without an exception, so the script catches an internal value.
+	insertBetween("a lack of memory in normalize",
+		slices.Concat([]byte{0x41, 0xc0, 0x81, 0x80, 0x80, 0x00}, call(fnNormalize), []byte{0x21, 0x03}),
+		slices.Concat([]byte{0x20, 0x03, 0x41, 0x00, 0x48, 0x04, 0x40}, // if out_len < 0 {
+			[]byte{0x20, 0x00}, call(fnThrowOutOfMemory), []byte{0x1a, 0x0b}), // }
+		nil),
+
 	// The compiler accepts these two forms, and emits code that misuses the interpreter's stack.
 	insertBetween("new super()", // in js_parse_postfix_expr
 		nil,

@@ -214,6 +214,12 @@ export function appendToFormerKey() {
 	expect({ [longer]: 41 }[['user', '7:'].join('')], 41);
 }
 
+export function lackOfMemoryInNormalize() {
+	const text = 'é'.repeat(1 << 20), ballast = [];
+	try { for (;;) ballast.push(new ArrayBuffer(1 << 20)); } catch { ballast.length -= 6; } // room for the input only
+	expect(outcome(() => text.normalize('NFD')), 'InternalError');
+}
+
 export function closureInParametersOfGenerator() {
 	const kept = [];
 	abandon(function* (state, _ = kept.push(() => state.n)) { yield; }, { n: 41 });
