@@ -10,6 +10,7 @@ const (
 	fnPatternFlags         function = 203  // lre_get_flags
 	fnCaptureCount         function = 207  // lre_get_capture_count
 	fnThrowOutOfMemory     function = 236  // JS_ThrowOutOfMemory
+	fnNewAtom              function = 248  // __JS_NewAtom
 	fnThrowRangeError      function = 256  // JS_ThrowRangeError
 	fnCreateIteratorResult function = 257  // js_create_iterator_result
 	fnThrowTypeError       function = 259  // JS_ThrowTypeError

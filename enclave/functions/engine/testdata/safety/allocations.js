@@ -32,6 +32,7 @@ const operations = {
 		for await (const r of records()) return r;
 	},
 	spreadString: () => ({ ...text() }),
+	substringAsKey: () => ({ [text().repeat(200).slice(1)]: record() }),
 	generator: () => {
 		function* all(r) { yield () => r; yield* records(); }
 		return [...all(record())];

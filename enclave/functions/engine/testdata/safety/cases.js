@@ -205,6 +205,13 @@ export function longSubstringAsKeyFreesItsText() {
 	for (let i = 0; i < 100; i++) void { [line.repeat(1 << 10).slice(0, 2000)]: true };
 }
 
+export function lackOfMemoryForSubstringAsKey() {
+	const key = 'x'.repeat(1 << 10).repeat(4 << 10).slice(1), ballast = [];
+	try { for (;;) ballast.push(new ArrayBuffer(1 << 20)); } catch { ballast.pop(); }
+	expect(outcome(() => ({ [key]: true })), 'InternalError');
+	expect(outcome(() => key in {}), 'InternalError');
+}
+
 export function appendToFormerKey() {
 	const usedAsKey = (...parts) => {
 		const key = parts.join('');
