@@ -23,8 +23,8 @@ var asyncGeneratorCorrections = []meter.Correction{
 	resumeAfterReturn("fulfilled", 0),
 	resumeAfterReturn("rejected", 1),
 
-	// Resolving the promise of a yield can run a getter of "then". The generator must still count as running, or a
-	// request from that getter resumes it twice. These two patches keep its next state in local 9 until then.
+	// A getter of "then" can make a new request while a yielded value is delivered. Unless the generator still counts as
+	// running, it is resumed twice. These two patches keep its next state in local 9 until the delivery is over.
 	{
 		Fault: "the state of an async generator while it yields",
 		Old:   slices.Concat([]byte{0x20, 0x01}, stateAfterYield, []byte{0x36, 0x02, 0x04}),

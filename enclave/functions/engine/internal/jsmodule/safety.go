@@ -139,8 +139,8 @@ var safetyCorrections = []meter.Correction{
 			[]byte{0x20, 0x07}, call(fnThrowOutOfMemory), []byte{0x1a, 0x0b}), // }
 		nil),
 
-	// JS_ConcatString2 appends in place to a string that has one reference. If the string was once a property's name, it
-	// is still in the table of atoms, under the hash of its old text.
+	// JS_ConcatString2 appends in place to a string that has one reference. A string that was once a property's name
+	// remains an atom, and an atom's hash is never computed again.
 	insertBetween("appending to a string that is an atom",
 		[]byte{0x20, 0x06, 0x28, 0x02, 0x00, 0x41, 0x01, 0x47, 0x0d, 0x01},
 		[]byte{0x20, 0x06, 0x28, 0x02, 0x08, 0x41, 0x1e, 0x76, 0x0d, 0x01}, // if p1.atom_type != 0 make a new string
