@@ -40,8 +40,7 @@ keys out of version control. An existing .gitignore is extended. If any of the o
 Unless you pass --open, the project can be called only with the new ` + developerKeyFile + `. 'claviger fn key' adds callers.
 
 By default the project uses the simulator's runtime. For a real host, ask the approvers of its runtime for their policy, and
-pass it as --runtime TEAM/NAME, which the cluster resolves, or as POLICY:<id>. With any other constraint,
-a host in a VM loses its projects' data at the provider's next firmware update.`,
+pass it as --runtime TEAM/NAME, which the cluster resolves, or as POLICY:<id>.`,
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime ops/functions --cluster cluster.json --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
