@@ -52,7 +52,7 @@ export interface Options {
 
 export interface CallOptions {
 	signal?: AbortSignal;
-	/** Receives each line that the function has logged. */
+	/** Receives each line that the function has logged, if key is that of the caller named developer. */
 	onLog?: (line: LogLine) => void;
 }
 
