@@ -145,7 +145,11 @@ func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 // expectMapsInFiles opens the app's own map and the maps in the index, and reports those that do not open. The request's list of
 // stores cannot show that the host has deleted one. It then records the open maps for the next backup.
 func (a *App) expectMapsInFiles(ctx context.Context, w *backup.Writer) {
-	recorded, indexErr := a.maps.readIndex(ctx)
+	var recorded []string
+	indexErr := a.maps.openExpected(ctx, indexMapName)
+	if indexErr == nil {
+		recorded, indexErr = a.maps.readIndex(ctx)
+	}
 	for _, name := range append([]string{ownMapName}, recorded...) {
 		err := a.maps.openExpected(ctx, name)
 		if storeName := a.storeNames.storeOf(name); err != nil && !isLeftOut(w, storeName) {

@@ -118,7 +118,7 @@ func (ms *mapSet) readIndex(ctx context.Context) (names []string, _ error) {
 	return names, nil
 }
 
-// openExpected opens a map that a backup of files must have. That is true of the app's own map only if it was ever used.
+// openExpected opens a map that a backup of files must have. That is true of the app's own map and the index only if they were ever used.
 func (ms *mapSet) openExpected(ctx context.Context, name string) error {
 	a := ms.app
 	if err := a.storeNames.chooseStoreName(ctx, name); err != nil {
@@ -130,7 +130,8 @@ func (ms *mapSet) openExpected(ctx context.Context, name string) error {
 	}
 	if !exists {
 		known, err := a.storeNames.clusterKnowsMap(ctx, name)
-		if err != nil || (!known && name == ownMapName) {
+		neverUsed := !known && (name == ownMapName || name == indexMapName)
+		if err != nil || neverUsed {
 			return err
 		}
 		// If the policy's register is in use, opening fails, and says how to give the map up. Otherwise it would create the map.
@@ -140,6 +141,16 @@ func (ms *mapSet) openExpected(ctx context.Context, name string) error {
 	}
 	_, err = ms.openAndMigrate(ctx, name)
 	return err
+}
+
+// handOverIndex hands an index in files over to the policy. Otherwise only a backup would, and the next build cannot.
+func (ms *mapSet) handOverIndex(ctx context.Context) {
+	if !ms.app.isHandedOver() || ms.database() != nil {
+		return
+	}
+	if err := ms.openExpected(ctx, indexMapName); err != nil {
+		ms.app.Log.Warn("the index of the app's maps does not open, so backups will be incomplete", "map", indexMapName, "error", err)
+	}
 }
 
 // recordOpenMaps records the open maps in files that are not among the sorted names.

@@ -129,6 +129,7 @@ func (a *App) startAndServe(ctx context.Context) error {
 	if err := a.keys.history.applyAllAcceptances(ctx); err != nil {
 		return err
 	}
+	a.maps.handOverIndex(ctx)
 	stopRotations := a.followRotations(ctx)
 	defer stopRotations()
 
