@@ -13,7 +13,7 @@ import (
 
 // CheckOnDisk returns an error if the named file or folder, which need not exist yet, is in an EGo enclave's memory.
 //
-// Every path outside a hostfs mount is in Mystikos's ramfs, which reports the device 0 (kernel/ramfs.c, _stat, in Edgeless RT 0.5.2).
+// Every path outside a hostfs mount is in Mystikos's ramfs, which reports the device 0 (kernel/ramfs.c, _stat, in Edgeless RT 0.5.7).
 // A hostfs mount reports the host's device, and Linux has no device 0. The host is not asked about a path in memory.
 func CheckOnDisk(name string) error {
 	existing := name
