@@ -112,6 +112,7 @@ func TestOneNameCoversAllEntriesOfAnImage(t *testing.T) {
 		s.expectNames("", "", "shop-1", "shop-1", "shop-1", "shop-2")
 
 		s.expectExit(0, "policy revoke acme/shop "+s.listedBuilds()[2].ID+" --entry-only --dry-run", "may allow the same image")
+		s.expectExit(2, "policy revoke acme/shop shop-1 --entry-only"+bothKeys, "pass its id")
 		s.expectExit(0, "policy revoke acme/shop shop-1"+bothKeys, "revokes   shop-1:")
 		s.expectNames("", "", "shop-2")
 		s.expectExit(0, "policy revoke acme/shop shop-1"+bothKeys, "shop-1 has already been revoked")

@@ -19,7 +19,7 @@ func policyRevokeCommand(s *cli.Streams) *cobra.Command {
 		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
 		Long: `Proposes to remove a build from the policy. BUILD is a name or an id, as 'claviger policy show' and 'claviger audit' print them.
 It can also be measurements, as for 'claviger policy allow', or an entry of 'claviger policy show --document' without its dash.
-A VM image has one entry for each firmware and machine size. The command removes them all, unless you pass --entry-only.
+A VM image has one entry for each firmware and machine size. The command removes them all, unless you pass an id and --entry-only.
 On plain SEV-SNP, and across platforms, only a name shows that entries have the same image, so revoke such an image by its name.
 While the previous revocation still waits for approval, pass its hash to --include, because the new proposal replaces it.
 With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
