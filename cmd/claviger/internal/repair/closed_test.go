@@ -271,6 +271,19 @@ func TestRepairRevokesAnImageOnEveryFirmware(t *testing.T) {
 	})
 }
 
+func TestRepairRepeatsTheRemovalOfOneFirmware(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		d := documentWithImage()
+		s.proposeAndApprove(s.proposeCommand(d))
+		s.loseChanges(func() { s.proposeAndApprove("policy revoke acme/shop " + buildmatch.ID(d.Allow[1]) + " --entry-only") })
+		s.mustRun("repair" + bothKeys)
+		allowed := govern.InForce(must(govern.Trace(new(s.readPolicy())))).Allow
+		if len(allowed) != 2 || buildmatch.ID(allowed[1]) != buildmatch.ID(d.Allow[2]) {
+			s.t.Errorf("the policy allows %v, want the enclave, and the image on its second firmware", allowed)
+		}
+	})
+}
+
 func TestAdviceRepeatsTheRemovalOfOneFirmware(t *testing.T) {
 	withCluster(t, func(s *testCluster) {
 		d := documentWithImage()

@@ -136,7 +136,7 @@ func (r *policyRepair) decisionTask(h *history.History, refusal *gate.Refusal, s
 			"revoke builds with --revoke, and make other changes after the repair", idDigits, step.ID))
 	case refusal.Removal.IsZero():
 		says = append(says, fmt.Sprintf("to do that on purpose, add --repeat %.*s. Otherwise add --skip %.*s, "+
-			"and make the removals of the lost statements with --revoke or after the repair", idDigits, unanswered, idDigits, unanswered))
+			"and make the removals of the lost statements with --revoke (whole builds, on every firmware) or after the repair", idDigits, unanswered, idDigits, unanswered))
 	case refusal.Code == gate.CodeOutdated || isQuestion:
 		says = append(says, fmt.Sprintf("the removal may have been applied, so the rest of the repair waits for the journal "+
 			"of its last signer, or for your answer: --repeat %.*s keeps the removal, and --skip %.*s gives it up",

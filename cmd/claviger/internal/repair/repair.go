@@ -89,7 +89,7 @@ of --journal, or those in the current folder and in ~/.ssh.`,
 	set.StringArrayVar(&f.repeat, "repeat", nil, "`id` of a lost statement to repeat without being asked; may be repeated")
 	set.StringArrayVar(&f.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
 	set.StringArrayVar(&f.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=2; may be repeated")
-	set.StringArrayVar(&f.revoke, "revoke", nil, "`name` or id of a build to revoke before the policy reopens; may be repeated")
+	set.StringArrayVar(&f.revoke, "revoke", nil, "`name` or id of a build to revoke on every firmware before the policy reopens; may be repeated")
 	set.StringArrayVar(&f.withoutWriters, "without-writer", nil,
 		"`name` of a writer who cannot run this command, so that secrets are served although its last writes may be lost; may be repeated")
 	set.BoolVar(&f.allStarted, "all-started", false, "declare that every workload has started and used its keys since the recovery")
