@@ -184,7 +184,7 @@ func (r *Rotation) runDueSteps(ctx context.Context) error {
 	sawOutdated := r.sawOutdated.Swap(false)
 	if sawOutdated || r.heldBefore < r.targetVersion { // otherwise this pass has only confirmed an earlier one
 		message += ". When 'claviger key inventory' shows no other holder of the old version, make a new backup. " +
-			"Then disable the old version with 'claviger key disable', wait a few weeks, and only then retire it"
+			"Then disable the old version with 'claviger key disable'"
 	}
 	r.Log.Info(message, "version", r.targetVersion, "stores", count, "took", time.Since(began).Round(time.Millisecond))
 	return err
