@@ -210,7 +210,7 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 		return manageapi.Folder(a.Dir).Remove(incompleteRevocationFile)
 	}
 	incomplete := fmt.Errorf("THE REVOCATION IS INCOMPLETE. These machines have not confirmed it, and may still accept the revoked keys:\n%w\n"+
-		"Repeat this command as soon as they answer, or replace them in %s and destroy them", errors.Join(missed...), clusterspec.File)
+		"Resolve the errors above, and repeat this command. If a machine never answers, replace it in %s and destroy it", errors.Join(missed...), clusterspec.File)
 	return errors.Join(incomplete, a.recordIncompleteRevocation())
 }
 
