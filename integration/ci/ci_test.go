@@ -36,7 +36,7 @@ step_flags() { echo "flags:$GOFLAGS."; }
 step_waits() { echo waiting; cat; }
 step_tests() {
   ln -s "$BASH" "$tools/tier"
-  tier -c "printf 'skip\tA: reference vectors are absent\nskip\tB: only root can\n$PASSED passed, 0 failed, 2 skipped\n'; exit $CODE"
+  tier -c "printf 'skip\tA: reference vectors are absent\nskip\tB: only root can\n${CAUSE:-}$PASSED passed, 0 failed, 2 skipped\n'; exit $CODE"
 }
 main "$@"
 `
@@ -121,6 +121,7 @@ func TestResultsOfSteps(t *testing.T) {
 	s.want("bash .ci/ci --impossible=typo", 2, "no step 'typo'")
 	s.want("PASSED=3 CODE=0 bash .ci/ci tests", 0, "passed   tests: skipped tests: 2, of which 1 lack third-party evidence")
 	s.want("PASSED=3 CODE=1 bash .ci/ci tests", 1, "FAILED   tests")
+	s.want(`PASSED=3 CODE=1 CAUSE='failed\tTestC\n' bash .ci/ci tests good`, 1, "== failed tests\nTestC\n")
 	s.want("PASSED=0 CODE=0 bash .ci/ci tests", 0, "skipped  tests")
 }
 

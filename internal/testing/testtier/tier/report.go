@@ -34,6 +34,7 @@ type report struct {
 	seconds                            map[test]float64  // of test functions that have ended
 	passed, failed, skipped, elsewhere int
 	forgotten                          []error
+	causes                             []string // the first lines of each failed test's log
 }
 
 func newReport(out io.Writer, tiers map[tier][]test, verbose bool) *report {
@@ -77,13 +78,26 @@ func (r *report) printUnfinished(pkg string) {
 	for _, t := range slices.SortedFunc(maps.Keys(r.logs), func(a, b test) int { return cmp.Compare(a.name, b.name) }) {
 		if t.pkg == pkg {
 			fmt.Fprintf(r.out, "--- UNFINISHED: %s\n%s", t, strings.Join(r.logs[t], ""))
+			r.addCause(t)
 			delete(r.logs, t)
 		}
 	}
 }
 
+// addCause keeps the beginning of a test's log for the end of the report, because a long run buries it.
+func (r *report) addCause(t test) {
+	const maxLines = 12
+	r.causes = append(r.causes, t.String())
+	for _, line := range r.logs[t][:min(maxLines, len(r.logs[t]))] {
+		r.causes = append(r.causes, "  "+strings.TrimSuffix(line, "\n"))
+	}
+}
+
 func (r *report) end(t test, e event) {
 	log := strings.Join(r.logs[t], "")
+	if e.Action == "fail" {
+		r.addCause(t)
+	}
 	delete(r.logs, t)
 	if !strings.Contains(t.name, "/") {
 		r.seconds[t] = e.Elapsed
@@ -136,6 +150,9 @@ func (r *report) finish(wanted []test) error {
 		if r.seconds[t] >= 3 {
 			fmt.Fprintf(r.out, "slow\t%s: %.0f s\n", t, r.seconds[t])
 		}
+	}
+	for _, line := range r.causes {
+		fmt.Fprintf(r.out, "failed\t%s\n", line)
 	}
 	fmt.Fprintf(r.out, "%d in a later tier, %d in no tier\n%d passed, %d failed, %d skipped\n", r.elsewhere, len(r.forgotten), r.passed, r.failed, r.skipped)
 	if r.passed+r.failed+r.skipped == 0 {
