@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/internal/workload/stores"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -24,7 +24,7 @@ import (
 type keyRecordStore struct {
 	app *App
 
-	mu       sync.Mutex
+	mu       keyedlock.Set[struct{}]        // guards the fields below, and is held while the cluster is asked
 	store    *persist.Map                   // nil until it is open
 	inMemory map[string]workloadkeys.Record // the records while store is nil
 	disabled bool                           // the app has ended, or the key of the store is denied or retired
@@ -39,6 +39,10 @@ const maxRecordsPerCommit = 256
 
 // errRecordChanged means that another call or instance has written a record first.
 var errRecordChanged = errors.New("app: the key record was changed concurrently")
+
+func (rs *keyRecordStore) lock(ctx context.Context) (unlock func(), _ error) {
+	return rs.mu.Lock(ctx, struct{}{})
+}
 
 func (rs *keyRecordStore) storeName() string { return backup.KeyMapName(rs.app.cfg.Name) }
 
@@ -64,8 +68,11 @@ const (
 // app has maps. If the app has a database, it migrates the records there.
 func (rs *keyRecordStore) openIfNeeded(ctx context.Context, create bool) (*persist.Map, error) {
 	a := rs.app
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
+	unlock, err := rs.lock(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 
 	if rs.store != nil {
 		_, statsErr := rs.store.Stats() // fails if the store has stopped
@@ -82,7 +89,7 @@ func (rs *keyRecordStore) openIfNeeded(ctx context.Context, create bool) (*persi
 	}
 
 	hasRecordsToStore := create || len(rs.inMemory) > 0
-	err := rs.openStore(ctx, hasRecordsToStore && rs.appHasMaps())
+	err = rs.openStore(ctx, hasRecordsToStore && rs.appHasMaps())
 	if err == nil {
 		return rs.store, nil
 	}
@@ -263,11 +270,17 @@ func replaceRecords(ctx context.Context, m *persist.Map, expected, next map[stri
 func (rs *keyRecordStore) readWorkload(ctx context.Context, name string) (*workloadkeys.Workload, error) {
 	workload := &workloadkeys.Workload{Authentic: true}
 	m, err := rs.openIfNeeded(ctx, onlyIfExists)
+	if err != nil {
+		return nil, err
+	}
 	if m == nil {
-		rs.mu.Lock()
-		defer rs.mu.Unlock()
+		unlock, err := rs.lock(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer unlock()
 		workload.Record = rs.inMemory[name]
-		return workload, err
+		return workload, nil
 	}
 	err = m.View(ctx, func(tx *persist.Tx) error {
 		since, err := getRecord(tx, completeSinceName)
@@ -291,8 +304,11 @@ func (rs *keyRecordStore) compareAndSwap(ctx context.Context, name string, expec
 		return m.Update(ctx, func(tx *persist.Tx) error { return swapRecord(tx, name, expected, next) })
 	}
 
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
+	unlock, err := rs.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	// If another call has opened the store meanwhile, inMemory is no longer in use, so that also counts as a concurrent change.
 	stored := rs.inMemory[name]
 	if rs.store != nil || !stored.Equal(&expected) {
@@ -306,10 +322,13 @@ func (rs *keyRecordStore) compareAndSwap(ctx context.Context, name string, expec
 }
 
 // flushInMemory stores the records of the keys that the app has received before it had a map.
-func (rs *keyRecordStore) flushInMemory(ctx context.Context) (err error) {
-	rs.mu.Lock()
+func (rs *keyRecordStore) flushInMemory(ctx context.Context) error {
+	unlock, err := rs.lock(ctx)
+	if err != nil {
+		return err
+	}
 	waiting := len(rs.inMemory) > 0
-	rs.mu.Unlock()
+	unlock()
 	if waiting {
 		_, err = rs.openIfNeeded(ctx, createIfMissing)
 	}
@@ -325,8 +344,8 @@ func (rs *keyRecordStore) appendStoreName(ctx context.Context, list []string) []
 }
 
 func (rs *keyRecordStore) close() error {
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
+	unlock, _ := rs.lock(context.Background()) // this context never ends
+	defer unlock()
 	m := rs.store
 	rs.store = nil
 	rs.disabled = true

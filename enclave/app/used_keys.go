@@ -10,10 +10,10 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
-	"sync"
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/keyedlock"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,8 +24,8 @@ import (
 // can lose it. The local list is sealed to the build, so the host cannot add a key to it.
 type usedKeysFile struct {
 	app  *App
-	mu   sync.Mutex
-	full bool // the file has reached maxUsedKeysFile
+	mu   keyedlock.Set[struct{}] // guards the file and full, and is held while the cluster is asked
+	full bool                    // the file has reached maxUsedKeysFile
 }
 
 // usedKey is an entry of the local list.
@@ -107,8 +107,11 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, clusterList []api.PolicyH
 
 // addKey adds a key to the file, unless it is already there.
 func (f *usedKeysFile) addKey(ctx context.Context, key usedKey) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	unlock, err := f.mu.Lock(ctx, struct{}{})
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	if f.full { // the first failure was logged by the caller, and readOrWarn warns again at the handover
 		return nil
 	}

@@ -46,6 +46,7 @@ type hostNetwork struct {
 	workloads map[*hostConn]bool
 
 	delayEnded atomic.Pointer[chan struct{}] // nil, or closed when the replies to workloads may pass
+	latency    atomic.Int64                  // the time.Duration for which each read of a workload is held back
 }
 
 // setOutage ends the workloads' connections, unless their packets are to vanish. After that, they end with the outage.
@@ -104,6 +105,7 @@ func (c *hostConn) Read(b []byte) (int, error) {
 	if ended := c.network.delayEnded.Load(); ended != nil {
 		<-*ended
 	}
+	time.Sleep(time.Duration(c.network.latency.Load()))
 	return n, err
 }
 
