@@ -21,6 +21,8 @@ import (
 //   - A console block has commands after "$ ", each followed by its whole output, except progress lines and the reminders of the simulator and of the cluster that a command signs for.
 //   - "…" stands for any text within a line. Alone on a line, it stands for any number of lines.
 //   - 16 hexadecimal digits and "…" stand for one value throughout a page, also in commands. Other digits stand for another value.
+//   - The table of 'claviger audit' may repeat a row with another time or node, because a client asks a second node if the first is slow.
+//     For the same reason, a page must not show how many key releases a cluster of several nodes has recorded.
 //   - A command must fail if its output shows an error, and succeed otherwise.
 //   - A block that follows "`PATH`:" replaces that file, or patches it if it is a diff.
 //   - "Stop the app with Ctrl+C", or the function host, stops the server that was started last.
@@ -41,7 +43,8 @@ var (
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|api|sim pcs)\b|^(clavigerd|claviger-fn)-sim |notes/notes$`)
 	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR|^exit status 1$`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
-	omittedLines   = regexp.MustCompile(`(?m)^((\{"level":"WARN","msg":")?using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)
+	omittedLines   = regexp.MustCompile(`(?m)^((\{"level":"WARN","msg":")?using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most |claviger: waiting for the cluster at ).*\n`)
+	auditRow       = regexp.MustCompile(`^\S+Z  ((?:released|refused) .*?)(?: at node .*)?\n$`)
 )
 
 func (r *pageReader) followPage(name string) {
@@ -106,10 +109,26 @@ func (r *pageReader) typeCommand(command, shown string) {
 		harness.Eventually(r.t, func() error { return compareOutput(shown, p.Output(), r.values) })
 	} else if err := p.Wait(); (err != nil) != mustFail {
 		r.t.Fatalf("%s ends with %v:\n%s\nThe page shows:\n%s", command, err, p.Output(), shown)
-	} else if err := compareOutput(shown, p.Output(), r.values); err != nil {
+	} else if err := compareOutput(shown, withoutRepeatedRows(p.Output()), r.values); err != nil {
 		r.t.Errorf("%s: %v", command, err)
 	}
 	fmt.Fprintln(&r.transcript, p.Output())
+}
+
+// withoutRepeatedRows drops each row of an audit table that differs from an earlier one only in its time and node.
+func withoutRepeatedRows(out string) string {
+	var kept strings.Builder
+	seen := map[string]bool{}
+	for line := range strings.Lines(out) {
+		if row := auditRow.FindStringSubmatch(line); row != nil {
+			if seen[row[1]] {
+				continue
+			}
+			seen[row[1]] = true
+		}
+		kept.WriteString(line)
+	}
+	return kept.String()
 }
 
 // compareOutput checks real output against the output on a page, and adds the shortened values that it learns to values.
@@ -146,6 +165,7 @@ func TestCompareOutput(t *testing.T) {
 		{"x …\n…\nz\n", "x y\nmore\nlines\nz\n", true},
 		{"x …\n", "x y\nmore\n", false},
 		{"", "a warning\n", false},
+		{"", "claviger: waiting for the cluster at localhost:7400, for up to 5m0s: no answer yet\n", true},
 		{"A B A\n", "1 2 1\n", true},
 		{"A A\n", "1 2\n", false},
 		{"A B\n", "1 1\n", false},
@@ -153,5 +173,20 @@ func TestCompareOutput(t *testing.T) {
 		if err := compareOutput(expand.Replace(c.shown), expand.Replace(c.out), map[string]string{}); (err == nil) != c.matches {
 			t.Errorf("compareOutput(%q, %q) = %v, want a match: %t", c.shown, c.out, err, c.matches)
 		}
+	}
+}
+
+func TestWithoutRepeatedRows(t *testing.T) {
+	t.Parallel()
+	const (
+		release      = "2027-01-09T22:44:41Z  released  build  one  secret \"db\", version 1\n"
+		otherMachine = "2027-01-09T22:44:41Z  released  build  two  secret \"db\", version 1\n"
+		refusal      = "2027-01-09T22:44:41Z  refused   build  two  secret \"db\": policy_denied (RTMR1) at node a\n"
+		noRows       = "text\ntext\n"
+	)
+	repeated := strings.NewReplacer(":41Z", ":42Z", "node a", "node b").Replace
+	out := release + repeated(release) + otherMachine + refusal + repeated(refusal) + noRows
+	if got, want := withoutRepeatedRows(out), release+otherMachine+refusal+noRows; got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
