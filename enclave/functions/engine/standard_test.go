@@ -49,6 +49,12 @@ func TestNewerThanNode(t *testing.T) {
 	}
 }
 
+// TestGroupBy has the cases that test262 lacks. Node 20 has neither Map.groupBy nor Object.groupBy.
+func TestGroupBy(t *testing.T) {
+	t.Parallel()
+	callEachExport(t, loadSafetyCases(t, sharedEngine, "groups.js"))
+}
+
 // TestNewRegularExpressions: literals and the constructor take the notation of 2024 and 2025, and groups are reset in each repetition.
 func TestNewRegularExpressions(t *testing.T) {
 	t.Parallel()
