@@ -176,6 +176,19 @@ func (w *World) applyHistory(h history) error {
 // changeHistory calls the edit function on the history, and stores the result. When it returns, all processes that have the
 // world open see the change.
 func (w *World) changeHistory(edit func(*history) error) error {
+	if err := w.editHistory(edit); err != nil {
+		return err
+	}
+	if w.tracker.file != "" {
+		// After this, every process reads the file again before it uses the history. The lock must be free meanwhile, because
+		// the clock of testing/synctest stands still while a goroutine waits for a mutex.
+		time.Sleep(pollInterval + time.Millisecond)
+	}
+	return nil
+}
+
+// editHistory is changeHistory without the wait for other processes.
+func (w *World) editHistory(edit func(*history) error) error {
 	tracker := &w.tracker
 	tracker.mu.Lock()
 	defer tracker.mu.Unlock()
@@ -214,7 +227,6 @@ func (w *World) changeHistory(edit func(*history) error) error {
 		if err := durable.Replace(tracker.file, raw, 0o600); err != nil {
 			return err
 		}
-		time.Sleep(pollInterval + time.Millisecond) // after this, every process reads the file again before it uses the history
 	}
 	return w.applyHistory(h)
 }

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -127,4 +128,25 @@ func TestHistoryRefuses(t *testing.T) {
 			t.Errorf("%s: OpenWorld = %v, want ErrFile", what, err)
 		}
 	}
+}
+
+// If the reader had to wait for a mutex, fake time would stand still, and the change would never end.
+func TestWorldAnswersWhileAChangeWaitsForOtherProcesses(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w, err := sim.CreateWorld(filepath.Join(t.TempDir(), "world.json"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		tomorrow := w.Now().AddDate(0, 0, 1)
+		moved := make(chan error)
+		go func() { moved <- w.MoveTo(tomorrow) }()
+		synctest.Wait()
+		if now := w.Now(); now.Before(tomorrow) {
+			t.Errorf("the world's time is %v, want %v", now, tomorrow)
+		}
+		if err := <-moved; err != nil {
+			t.Error(err)
+		}
+	})
 }
