@@ -24,6 +24,7 @@ type failure struct {
 	alert          string
 	lingers        bool   // the alert covers a time range, so it outlasts the failure
 	console        string // part of the single cause that the console must add
+	secondConsole  string // the same for a second cause, if the failure has two
 	at, readyz     string // a daemon that must not be ready, and the prefix of its response; empty if all stay ready
 }
 
@@ -66,15 +67,32 @@ func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 // checkReported returns an error unless the alerts, the console and /readyz all report the failure as expected.
 func (f *failure) checkReported(v operatorView) error {
 	ready, isNotReady := v.notReady[f.at]
+	causes := []string{f.console}
+	if f.secondConsole != "" {
+		causes = append(causes, f.secondConsole)
+	}
 	switch {
 	case !v.hasAlert(f.alert):
 		return fmt.Errorf("%s: no alert says %q:\n%s", f.name, f.alert, v)
-	case len(v.causes) != 1 || !strings.Contains(v.causes[0].What+" "+v.causes[0].Why, f.console) || v.causes[0].Do == "":
-		return fmt.Errorf("%s: the console does not have %q as its one cause, with what to do:\n%s", f.name, f.console, v)
+	case !v.hasOnlyCauses(causes):
+		return fmt.Errorf("%s: the console does not have exactly the causes %q, with what to do:\n%s", f.name, causes, v)
 	case isNotReady != (f.at != ""), !strings.HasPrefix(ready, f.readyz), f.at == "" && len(v.notReady) > 0:
 		return fmt.Errorf("%s: /readyz of %q does not say %q:\n%s", f.name, f.at, f.readyz, v)
 	}
 	return nil
+}
+
+// hasOnlyCauses reports whether the console has exactly one cause for each text, in this order, and says what to do about each.
+func (v operatorView) hasOnlyCauses(texts []string) bool {
+	if len(v.causes) != len(texts) {
+		return false
+	}
+	for i, c := range v.causes {
+		if !strings.Contains(c.What+" "+c.Why, texts[i]) || c.Do == "" {
+			return false
+		}
+	}
+	return true
 }
 
 // failureCases returns the failures in the order of injection. The permanent ones come last.
@@ -126,7 +144,9 @@ func (n *monitoredSite) failureCases(t *testing.T) []failure {
 	}, {
 		name:   "Intel publishes its next evaluation",
 		inject: func() { n.Claviger("sim", "evaluation", "--sim", "world.json") }, traffic: asks,
-		alert: "refused keys because of their firmware", console: "machines will be refused keys",
+		alert:         "refused keys because of their firmware",
+		console:       "machines will be refused keys. According to Intel's evaluation 18 for SGX", // the workloads
+		secondConsole: "machines will be refused keys. According to Intel's evaluation 18 for TDX", // the nodes
 	}, {
 		name: "the source of collateral has been unreachable for 25 days",
 		inject: func() {

@@ -35,7 +35,7 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 	if out := bare.String(); !strings.Contains(out, "their TCB is SWHardeningNeeded. Update") {
 		t.Errorf("want the TCB status without a list of advisories, got:\n%s", out)
 	}
-	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines will be refused keys: according to Intel's evaluation 21 their TCB is OutOfDate (INTEL-SA-01314)") ||
+	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines will be refused keys: according to Intel's evaluation 21 for TDX with FMSPC 00806f050000, their TCB is OutOfDate (INTEL-SA-01314)") ||
 		!strings.Contains(out, "this includes the nodes b,") || strings.Count(out, "SOON") != 1 {
 		t.Errorf("want one warning with the date, 7 of 22 machines, the advisory and node b, got:\n%s", out)
 	}
@@ -53,7 +53,10 @@ func TestNextBulletinsInTheStatus(t *testing.T) {
 	v.NextEvaluations = mergeEvaluations(v.Health)
 	var text strings.Builder
 	v.Write(&text)
-	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines will be refused keys: according to AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
-		t.Errorf("want one warning for Milan and one for Genoa, got:\n%s", out)
+	for _, product := range []string{"Milan", "Genoa"} {
+		want := "1 March 2027, 1 of 4 machines will be refused keys: according to AMD's bulletins for " + product + ", their TCB is OutOfDate (AMD-SB-3020)"
+		if out := text.String(); strings.Count(out, want) != 1 {
+			t.Errorf("want one warning for %s, got:\n%s", product, out)
+		}
 	}
 }

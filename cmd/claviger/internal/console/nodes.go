@@ -321,14 +321,10 @@ func sharedQuotaFindings(c *clusterstatus.View) (all []finding) {
 
 // evaluationFinding reports machines that will be refused once a vendor's next TCB evaluation takes effect.
 func evaluationFinding(e *api.NextEvaluation) finding {
-	cause := fmt.Sprintf("Intel's evaluation %d", e.Evaluation)
-	if e.TEE == "snp" {
-		cause = "AMD's bulletins"
-	}
 	f := finding{
 		Grade: gradeHarms,
 		What:  fmt.Sprintf("From about %s, %d of %d machines will be refused keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
-		Why:   fmt.Sprintf("According to %s their TCB is %s", cause, strings.Join(e.Status, ", ")),
+		Why:   fmt.Sprintf("According to %s, their TCB is %s", clusterstatus.EvaluationSource(e), strings.Join(e.Status, ", ")),
 		Do:    "Update their firmware before then.",
 	}
 	if len(e.Advisories) > 0 {
