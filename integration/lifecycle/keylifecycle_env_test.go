@@ -321,10 +321,14 @@ func (env *lifecycleEnv) allowVersions(n *tenant, versions ...int) {
 	if env.release == "" {
 		args = append(args, "--writer", "writer.pub")
 	}
+	entry := env.imageEntry
+	if env.release == "-"+releaseWithoutHolds[:7] {
+		entry = env.imageConstraint // its --allow takes no RTMR0, so its policies have weak entries
+	}
 	for _, version := range versions {
 		for _, build := range []string{
-			env.imageEntry(env.kind, appName(false), version), env.imageEntry(env.kind, appName(true), version),
-			env.imageEntry(env.kind, hostImage, version), env.imageEntry(env.vm, guestImage, version),
+			entry(env.kind, appName(false), version), entry(env.kind, appName(true), version),
+			entry(env.kind, hostImage, version), entry(env.vm, guestImage, version),
 		} {
 			args = append(args, "--allow", strings.TrimSuffix(build, " SEC:STALE"))
 		}

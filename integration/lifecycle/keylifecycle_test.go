@@ -386,6 +386,9 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	env.restartNodes(false)
 	env.awaitFeatureLevel(api.ServingLevel)
 	env.release = ""
+	for _, n := range env.tenants {
+		env.allowVersions(n, env.version) // step 3 of that page: add RTMR0 to the weak entries
+	}
 	env.restartNodes(false)
 	env.awaitFeatureLevel(state.KnownLevel())
 	env.updateKernel(false)
