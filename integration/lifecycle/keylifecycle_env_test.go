@@ -52,8 +52,9 @@ type lifecycleEnv struct {
 	serial  int
 	actions []manualAction
 
-	// keepsFirstRoot is set after a recovery by an earlier release. New key versions then stay under the first root.
-	keepsFirstRoot bool
+	// A crash of all nodes counts as a loss, after which rotations keep the earlier root. If alternatesRoots is set, every second
+	// rotation asks for the newest root instead.
+	alternatesRoots bool
 }
 
 // nodeSlot says where a node runs.
@@ -67,6 +68,7 @@ type tenant struct {
 	policy          string // POLICY:<id>; empty: keys belong to the images
 	workloads       []*workload
 	counter, oldest int // the newest and the oldest live version of the policy's keys
+	root            int // the generation of the newest version's root
 
 	awaitsAllStarted bool // from a recovery until the next rotation or retirement
 }
@@ -276,7 +278,7 @@ func (env *lifecycleEnv) bootNode(slot string) {
 // addTenant adds a tenant, and optionally creates its policy. createWorkloads adds its workloads.
 func (env *lifecycleEnv) addTenant(name string, withPolicy bool) *tenant {
 	env.T.Helper()
-	n := &tenant{name: name, counter: 1, oldest: 1}
+	n := &tenant{name: name, counter: 1, oldest: 1, root: 1}
 	env.tenants = append(env.tenants, n)
 	if withPolicy {
 		env.allowVersions(n, env.version)

@@ -181,8 +181,13 @@ func (env *lifecycleEnv) rotateKeys(interrupt bool) {
 	}
 	for _, n := range env.tenantsWithPolicy() {
 		env.declareAllStarted(n)
-		env.mustRunClaviger("key", "rotate", n.policyName(), "--key", "approver")
 		n.counter++
+		rotate := []string{"key", "rotate", n.policyName(), "--key", "approver"}
+		if env.alternatesRoots && n.counter%2 == 0 && n.root < env.generation {
+			n.root = env.generation
+			rotate = append(rotate, "--generation", fmt.Sprint(n.root))
+		}
+		env.mustRunClaviger(rotate...)
 	}
 }
 

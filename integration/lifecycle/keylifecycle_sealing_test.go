@@ -127,7 +127,7 @@ func (s *sealingDriver) reencryptData(bool) error {
 	}
 	moved := []string{"key", "moved", s.workload.tenant.policyName(), "program:" + guestImage + "/seal", "named:" + guestImage + "/key/db",
 		"--key-version", fmt.Sprint(s.keyVersion), "--key", "approver"}
-	if s.workload.env.keepsFirstRoot {
+	if s.workload.tenant.root < s.workload.env.generation { // only then does the command ask for it; 1 means the version's own root
 		moved = append(moved, "--generation", "1")
 	}
 	_, err = s.workload.runClaviger(moved...)

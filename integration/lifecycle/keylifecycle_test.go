@@ -269,6 +269,7 @@ func TestKeyLifecyclePairs(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	env := startAllWorkloads(t)
+	env.alternatesRoots = true
 	walk := allPairs()
 	page := repo.ReadFile(t, resultsPage)
 	var rows []eventResult
@@ -370,7 +371,6 @@ func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	late := early.workloads[slices.IndexFunc(early.workloads, func(w *workload) bool { return w.kind.id == "host" })].secondProject()
 	env.createWorkloads(afterRotation, workloadKinds)
 	env.recoverCluster(false)
-	env.keepsFirstRoot = true
 	write("after the recovery")
 	env.requireNoError(late.addEntry("after the recovery"))
 	env.createWorkloads(afterRecovery, workloadKinds)
