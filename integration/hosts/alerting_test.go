@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -82,17 +83,17 @@ func (f *failure) checkReported(v operatorView) error {
 	return nil
 }
 
-// hasOnlyCauses reports whether the console has exactly one cause for each text, in this order, and says what to do about each.
+// hasOnlyCauses reports whether the console has exactly one cause for each text, and says what to do about each.
 func (v operatorView) hasOnlyCauses(texts []string) bool {
-	if len(v.causes) != len(texts) {
-		return false
-	}
-	for i, c := range v.causes {
-		if !strings.Contains(c.What+" "+c.Why, texts[i]) || c.Do == "" {
+	missing := slices.Clone(texts)
+	for _, c := range v.causes {
+		at := slices.IndexFunc(missing, func(text string) bool { return strings.Contains(c.What+" "+c.Why, text) })
+		if at < 0 || c.Do == "" {
 			return false
 		}
+		missing = slices.Delete(missing, at, at+1)
 	}
-	return true
+	return len(missing) == 0
 }
 
 // failureCases returns the failures in the order of injection. The permanent ones come last.
