@@ -404,6 +404,40 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	}
 }
 
+// A recovery can leave a hold above the version of a ciphertext. The refusal is then reported, until somebody moves the name again.
+func TestCiphertextBelowAnOutdatedMoveIsReported(t *testing.T) {
+	t.Parallel()
+	v, ctx := newVault(t, nil), t.Context()
+	keys := func() *workloadkeys.Keys { return workloadkeys.New(v.App.Cluster, v.cfg.Policy) }
+	wantReports := func(name string, want int, when string) {
+		t.Helper()
+		if allowed, err := keys().ForReading(ctx, "vault/key/"+name, 1); allowed || err != nil {
+			t.Fatalf("%s: version 1 is allowed: %t, error %v; want a refusal", when, allowed, err)
+		}
+		conflict := api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 1}
+		if got := reportsOf(t, v.policy); !slices.Equal(got, slices.Repeat([]api.Wanted{conflict}, want)) {
+			t.Fatalf("%s: reports %+v, want %d conflicts about version 1", when, got, want)
+		}
+	}
+	mustGet(keys().ForWriting(ctx, "vault/key/repeated"))(t)
+	v.policy.Rotate()
+	mustSucceed(t, keys().Moved(ctx, "vault/key/lowered", 2))
+	wantReports("lowered", 0, "before any recovery")
+
+	v.loseEntriesOf(func() {
+		mustSucceed(t, keys().Moved(ctx, "vault/key/lowered", 1)) // for a restored backup
+		v.moveByApprovers("repeated", 2, 0)
+	})
+	confirmPolicy(t, v.policy)
+	wantReports("lowered", 1, "after the loss of a move back")
+	v.moveByApprovers("lowered", 2, 0)
+	wantReports("lowered", 0, "after a new move")
+
+	const lostEpoch = 2
+	v.moveByApprovers("repeated", 2, lostEpoch) // until now, the name could write with version 1
+	wantReports("repeated", 1, "after a repeated move")
+}
+
 // The approvers repeat an outdated move, which contradicts the key's version. Two instances notice that and both acknowledge it. The conflict
 // must remain until the app calls MoveKey.
 func TestSecondAcknowledgementKeepsTheKeyConflict(t *testing.T) {

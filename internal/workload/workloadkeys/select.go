@@ -175,10 +175,11 @@ func (k *Keys) ForReading(ctx context.Context, name string, counter uint64) (all
 		}
 		return false, nil
 	case counter < h.Version.Counter:
-		// The hold is a lower bound, because a revoked build could forge data of an older version. But if the hold was created
-		// by a first use after a recovery, that recovery may have lost an older hold. The approvers then decide.
-		firstUsedAfterRecovery := !n.lastReply.Hold.Kept && !h.Stamp.Moved && h.Stamp.Revision.Epoch > 1
-		if firstUsedAfterRecovery {
+		// The hold is a lower bound, because a revoked build could forge data of an older version. But a recovery may have lost a
+		// lower hold, and a move that a repair repeats ignores what was written since the loss. So the approvers decide, unless
+		// somebody has chosen the hold since the last recovery.
+		movedInThisEpoch := h.Stamp.Moved && h.Stamp.Revision.Epoch == h.Epoch
+		if recovered && !movedInThisEpoch {
 			_ = reportRefusal(ctx, n, ErrConflict, api.WantedConflict, v, api.ID{})
 		}
 		return false, nil

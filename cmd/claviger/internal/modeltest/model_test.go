@@ -213,6 +213,16 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"moved twomaps; rotate; key-moved twomaps; disable 1; write twomaps; swap-record twomaps; recover-from-copy",
 		"rotate; moved appkey; rotate; key-moved appkey; write appkey; lose-journal; unnoticed-loss",
 		"write kv; rotate; fn-move kv; backup kv; recover-from-copy; lose-journal; restore kv",
+		"rotate; write transit; key-moved transit; recover-from-copy; confirm-too-early; moved transit; recover-from-copy",
+		"write transit; rotate; key-moved transit; recover-from-copy; confirm-too-early; restart transit; write transit",
+		"write transit; backup transit; rotate; key-moved transit; restore transit; recover-from-copy; repair; restart-and-read transit",
+		"write transit; backup transit; rotate; moved transit; copy-node; restore transit; recover-from-copy; repair; restart-and-read transit",
+		"write transit; backup transit; rotate; moved transit; copy-node; restore transit; unnoticed-loss; restart-and-read transit",
+		// This is seed 1098 in full. Its data also needs a version whose retirement was lost.
+		"write transit; restart exact; write exact; write exact; write exact; restart transit; write transit; read transit; read transit; restart exact; " +
+			"write transit; read transit; write transit; rotate; key-moved exact; copy-node; rotate; key-moved transit; moved exact; rotate; write transit; " +
+			"retire; backup exact; rotate; key-moved transit; recover-from-copy; rotate; wait; recover; confirm-too-early; read transit; moved transit; " +
+			"recover-from-copy; moved transit; repair; repair; restart-and-read transit; confirm-too-early; rotate; read transit",
 	} {
 		done := tally{}
 		if err := playSequence(t, parseSequence(t, text), done, nil); err != nil || done[countAudited] == 0 {

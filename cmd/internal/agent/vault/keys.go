@@ -111,7 +111,8 @@ func (k *transitKey) checkVersion(ctx context.Context, version uint64) error {
 		return badRequest("invalid key version: %d is too new, the newest is %d. "+
 			"If a recovery has lost a rotation, 'claviger repair' restores the same keys", version, span.Newest)
 	}
-	return badRequest("version %d is disallowed by policy (too old): it is retired, or below min_decryption_version %d", version, span.Oldest)
+	return badRequest("version %d is disallowed by policy (too old): it is retired, or below min_decryption_version %d. "+
+		"If this began after a recovery, ask the approvers to run 'claviger repair POLICY'", version, span.Oldest)
 }
 
 // withVersion puts Vault's prefix before ciphertext or a signature.
