@@ -74,6 +74,9 @@ func (p *Plan) warnOfRootChange() {
 	}
 }
 
+// TransitPrefix begins the names under which the agent derives its transit keys.
+const TransitPrefix = "transit/"
+
 // WantedText says which version a refused workload needs, and why it did not get it.
 func WantedText(w *api.Wanted) string {
 	if candidates, ambiguous := workloadkeys.ReportedCandidates(w); ambiguous {

@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/workload/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
-
-// transitPrefix begins the names under which the agent derives its transit keys.
-const transitPrefix = "transit/"
 
 // versionInUse returns the version that programs receive for a key name, and a note for the user if that version is uncertain.
 // A version consists of a root generation and a counter. A name is pinned once the cluster has recorded which version its
@@ -22,7 +20,7 @@ const transitPrefix = "transit/"
 // It also refuses a pinned version that is not the newest.
 func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
-	ofTransit := !forApp && strings.HasPrefix(req.Name, transitPrefix)
+	ofTransit := !forApp && strings.HasPrefix(req.Name, admin.TransitPrefix)
 	if ofTransit && (req.Version.Counter > 0 || !governed) {
 		return transitVersion(cmp.Or(req.Version.Counter, 1)), "", nil
 	}

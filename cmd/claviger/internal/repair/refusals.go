@@ -3,6 +3,7 @@ package repair
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
@@ -67,6 +68,17 @@ func (r *policyRepair) adviseOnConflict(task *history.Task, p *api.Policy, w *ap
 		return true
 	}
 
+	hasKeyRecord := !w.Root.IsZero() // only a key record names a root
+	if strings.HasPrefix(name, admin.TransitPrefix) && !hasKeyRecord && w.Counter < pinned.Counter {
+		// Trying the versions would prove nothing, because a forged ciphertext opens too.
+		task.Says = append(task.Says,
+			fmt.Sprintf("a caller of the agent has named version %d, but min_decryption_version is %d", w.Counter, pinned.Counter),
+			"any caller can cause this report, and a revoked build can forge ciphertexts and signatures that the older version accepts",
+			"only if your own records show that data still has an older version, lower the setting, rewrap that data, and raise the setting again",
+			fmt.Sprintf("otherwise keep the setting, and end this report with --move %s=%s", task.Name, workloadkeys.VersionText(pinned)))
+		return true
+	}
+
 	task.Says = append(task.Says, admin.WantedText(w))
 	if isPinned {
 		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(pinned))
@@ -74,7 +86,6 @@ func (r *policyRepair) adviseOnConflict(task *history.Task, p *api.Policy, w *ap
 	if pinned.Counter == w.Counter && w.Counter > 1 {
 		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
 	}
-	hasKeyRecord := !w.Root.IsZero() // only a key record names a root
 	if isPinned || !hasKeyRecord || r.isContradicted(name, w) {
 		task.Says = append(task.Says, unverifiedReportNote, choose)
 		return true

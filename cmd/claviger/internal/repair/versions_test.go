@@ -112,6 +112,39 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 	}
 }
 
+// Any caller of transit can cause a report, with a ciphertext that a revoked build has forged. That ciphertext opens with the reported
+// version, so trying the versions must not decide. The advice that keeps the version ends the report.
+func TestOldTransitCiphertextIsNoReasonToMoveBack(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		const name = "transit/cards"
+		wantRefusal := func() {
+			c := s.workloadClient("new")
+			defer c.Close()
+			if must(workloadkeys.New(c, s.policyConstraint()).ForReading(s.t.Context(), name, 1)) {
+				s.t.Fatal("version 1 is allowed")
+			}
+		}
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		c := s.workloadClient("new")
+		panicOnError(workloadkeys.New(c, s.policyConstraint()).Moved(s.t.Context(), name, 2))
+		c.Close()
+		s.restoreWithoutLoss()
+		wantRefusal()
+
+		const keep = "--move program:transit/cards=2"
+		if out := s.mustRun("repair acme/shop"+bothKeys, "a revoked build can forge", keep); strings.Contains(out, "the one that opens it") {
+			s.t.Errorf("the advice lets a forged ciphertext choose the version:\n%s", out)
+		}
+		s.mustRun("repair acme/shop " + keep + bothKeys)
+		wantRefusal()
+		if r := s.runRepair("acme/shop" + bothKeys); len(r.Tasks) > 0 {
+			s.t.Errorf("tasks after the move: %+v", r.Tasks)
+		}
+	})
+}
+
 func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
