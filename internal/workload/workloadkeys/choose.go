@@ -239,8 +239,10 @@ func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter ui
 
 	// A guess that contradicts the restored record is reason enough to refuse. But the record is more likely right, because
 	// a store's own key lags behind a rotation. So if only guesses contradict the record, its counter is reported.
-	// The same holds after a lost move, which the history dates to its repetition.
-	contradictsRecord := func(s StoreState) bool { return !s.Guessed && !hasLostMove && s.Counter != r.Version.Counter }
+	// The same holds if a recovery may have lost a move, because the next entry of the history then also covers the states before
+	// that move. A later move resets the hold's stamp but does not correct the history, so compare the epochs too.
+	historyMayHaveGap := hasLostMove || r.Revision.Epoch < h.Stamp.Revision.Epoch
+	contradictsRecord := func(s StoreState) bool { return !s.Guessed && !historyMayHaveGap && s.Counter != r.Version.Counter }
 	if recordRestored && !slices.ContainsFunc(states, contradictsRecord) {
 		return r.Version.Counter, ok
 	}
