@@ -218,6 +218,10 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write transit; backup transit; rotate; key-moved transit; restore transit; recover-from-copy; repair; restart-and-read transit",
 		"write transit; backup transit; rotate; moved transit; copy-node; restore transit; recover-from-copy; repair; restart-and-read transit",
 		"write transit; backup transit; rotate; moved transit; copy-node; restore transit; unnoticed-loss; restart-and-read transit",
+		"write appkey; backup appkey; rotate; key-moved appkey; restore appkey; recover-from-copy; repair; restart-and-read appkey",
+		"write twomaps; backup twomaps; rotate; key-moved twomaps; restore twomaps; recover-from-copy; repair; restart-and-read twomaps",
+		"write appkey; copy-node; rotate; moved appkey; write appkey; backup appkey; write appkey; recover-from-copy; repair; restart-and-read appkey; rotate; moved appkey",
+		"write appkey; backup appkey; rotate; key-moved appkey; restore appkey; recover-from-copy; repair; restart-and-read appkey; restore appkey; read appkey",
 		// This is seed 1098 in full. Its data also needs a version whose retirement was lost.
 		"write transit; restart exact; write exact; write exact; write exact; restart transit; write transit; read transit; read transit; restart exact; " +
 			"write transit; read transit; write transit; rotate; key-moved exact; copy-node; rotate; key-moved transit; moved exact; rotate; write transit; " +
