@@ -31,16 +31,21 @@ func (k *Keys) Sign(ctx context.Context, name string, payload []byte) (jws strin
 	if err := keypair.CheckName(name); err != nil {
 		return "", 0, withKind(ErrConfig, err)
 	}
-	version, err := k.ring.NewestVersion(ctx)
+	policy, err := k.ring.PolicySince(ctx, time.Now().Add(-blobs.VersionLease))
 	if err != nil {
 		return "", 0, k.conn.explainError(ctx, err)
 	}
-	id := blobs.PairID{Name: k.rawKeyName(name), Purpose: keypair.Signing, Counter: version}
-	sign, err := blobs.PrivateKey(ctx, k.ring, id, keypair.NewSigner)
-	if err != nil {
-		return "", 0, k.conn.explainError(ctx, err)
-	}
-	return sign(payload), version, nil
+	err = k.ring.FollowVersions(ctx, policy, func(policy workload.Policy) error {
+		id := blobs.PairID{Name: k.rawKeyName(name), Purpose: keypair.Signing, Counter: policy.Live.Counter}
+		sign, err := blobs.PrivateKey(ctx, k.ring, id, keypair.NewSigner)
+		if err != nil {
+			return err
+		}
+		jws = sign(payload)
+		version = id.Counter
+		return nil
+	})
+	return jws, version, k.conn.explainError(ctx, err)
 }
 
 // Decrypt implements claviger.Keys.Decrypt.
@@ -53,8 +58,12 @@ func (k *Keys) Decrypt(ctx context.Context, name string, file []byte) (plaintext
 	if err != nil {
 		return nil, 0, k.conn.explainError(ctx, err)
 	}
-	plaintext, err = keypair.Decrypt(file, func(try func(age.Identity) bool) (err error) {
-		version, err = k.findVersion(ctx, name, policy, try)
+	plaintext, err = keypair.Decrypt(file, func(try func(age.Identity) bool) error {
+		find := func(policy workload.Policy) (err error) {
+			version, err = k.findVersion(ctx, name, policy, try)
+			return err
+		}
+		err := k.ring.FollowVersions(ctx, policy, find)
 		if !errors.Is(err, seal.ErrForeign) {
 			return err
 		}
@@ -63,7 +72,7 @@ func (k *Keys) Decrypt(ctx context.Context, name string, file []byte) (plaintext
 			return laterErr
 		}
 		if later != policy {
-			version, err = k.findVersion(ctx, name, later, try)
+			return k.ring.FollowVersions(ctx, later, find)
 		}
 		return err
 	})

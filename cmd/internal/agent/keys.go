@@ -88,8 +88,18 @@ func (a *Agent) MayRead(ctx context.Context, name string, version uint64) (bool,
 
 // Refresh asks the cluster for the newest key version. Call it for data with a version beyond those of Versions, because
 // another guest may have seen a rotation first. See RefreshTime.
-func (a *Agent) Refresh(ctx context.Context) error {
-	t := a.RefreshTime()
+func (a *Agent) Refresh(ctx context.Context) error { return a.refreshSince(ctx, a.RefreshTime()) }
+
+// FollowVersions is workloadkeys.FollowVersions for a function that chooses its keys from Versions.
+func (a *Agent) FollowVersions(ctx context.Context, use func() error) error {
+	ask := func() (workloadkeys.Span, error) {
+		err := a.refreshSince(ctx, time.Now())
+		return a.Cluster.Live(), err
+	}
+	return workloadkeys.FollowVersions(a.Cluster.Live(), ask, func(workloadkeys.Span) error { return use() })
+}
+
+func (a *Agent) refreshSince(ctx context.Context, t time.Time) error {
 	ctx, cancel := a.LimitWait(ctx)
 	defer cancel()
 	now, err := a.Session.AnswerSince(ctx, t)

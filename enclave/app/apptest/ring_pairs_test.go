@@ -2,6 +2,7 @@ package apptest
 
 import (
 	"context"
+	"errors"
 
 	"github.com/claviger/claviger"
 	"github.com/claviger/claviger/internal/sealing"
@@ -26,6 +27,9 @@ func (s *ringSequence) addPairEntrances(program *claviger.Keys) {
 			return 0, err
 		}
 		_, opened, err := keys.Decrypt(ctx, "inbox", file)
+		if errors.Is(err, claviger.ErrForeign) && version <= s.disabled {
+			return version, nil // judgeCiphertext accepts that version only within a second after the rotation
+		}
 		if err == nil && opened != version {
 			s.t.Errorf("version %d has opened a file of version %d", opened, version)
 		}

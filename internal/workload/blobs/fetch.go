@@ -3,7 +3,6 @@ package blobs
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/claviger/claviger/enclave/seal"
@@ -188,7 +187,15 @@ func (f *fetcher) isHeld(s *state, minEpoch uint64) bool {
 }
 
 func (f *fetcher) recordHold(ctx context.Context, s *state, name *workloadkeys.Name) error {
-	if err := f.cfg.RecordHold(ctx, name); err != nil {
+	err := f.cfg.RecordHold(ctx, name)
+	if errors.Is(err, workloadkeys.ErrRetired) { // the reply about the hold may be from before the retirement
+		name, err = f.cfg.Keys.Name(ctx, f.cfg.Name)
+		if err == nil {
+			f.noteHold(name, s)
+			err = f.cfg.RecordHold(ctx, name)
+		}
+	}
+	if err != nil {
 		return f.CheckRefusal(ctx, err)
 	}
 	f.heldVersions = workloadkeys.SpanOf(s.Live)
@@ -285,9 +292,5 @@ func (f *fetcher) renew(ctx context.Context, id keyID, old *entry) {
 
 // refusesVersion reports whether err concerns the requested version, and not the build, the key's name or the cluster.
 func refusesVersion(err error) bool {
-	refusals := []error{
-		&api.Problem{Code: api.CodeNotFound}, workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion,
-		blobkey.ErrOtherConstraint,
-	}
-	return slices.ContainsFunc(refusals, func(target error) bool { return errors.Is(err, target) })
+	return workloadkeys.RefusesVersion(err) || errors.Is(err, blobkey.ErrOtherConstraint)
 }

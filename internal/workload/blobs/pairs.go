@@ -7,6 +7,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/workload"
+	"github.com/claviger/claviger/internal/workload/workloadkeys"
 )
 
 // maxPairs is how many names of key pairs a Ring keeps.
@@ -40,6 +41,12 @@ func (r *Ring) PolicyAfterMiss(ctx context.Context, called time.Time) (workload.
 		_ = pause.For(ctx, VersionLease-time.Since(s.AskedAt)) // the question notices the end
 	}
 	return r.PolicySince(ctx, called)
+}
+
+// FollowVersions is workloadkeys.FollowVersions for a result of PolicySince.
+func (r *Ring) FollowVersions(ctx context.Context, policy workload.Policy, use func(workload.Policy) error) error {
+	ask := func() (workload.Policy, error) { return r.PolicyAfterMiss(ctx, time.Now()) }
+	return workloadkeys.FollowVersions(policy, ask, use)
 }
 
 // PrivateKey returns what parse has made of a key. The caller has taken the counter from PolicySince, and always passes the same

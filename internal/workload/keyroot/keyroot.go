@@ -7,6 +7,7 @@ package keyroot
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/claviger/claviger/enclave/secret"
@@ -25,7 +26,11 @@ type Source interface {
 // whose replies do not name their root.
 func ForNewData(ctx context.Context, source Source, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	const newest = 0
-	return ForCounter(ctx, source, req, newest)
+	key, reply, err := ForCounter(ctx, source, req, newest)
+	if errors.Is(err, &api.Problem{Code: api.CodeDisabled}) { // a rotation has come between its two requests
+		return ForCounter(ctx, source, req, newest)
+	}
+	return key, reply, err
 }
 
 // ForCounter returns the key that ForNewData has returned while counter was the newest version.

@@ -15,6 +15,7 @@ type cluster struct {
 	epoch, counterRoot uint64 // the current epoch, and the root generation that belongs to the counter
 	belowLevel17       bool   // replies do not name their root
 	requests, failAt   int    // the requests so far, and the number of the one that fails
+	failure            error  // replaces errDown
 }
 
 var errDown = errors.New("no quorum")
@@ -22,7 +23,7 @@ var errDown = errors.New("no quorum")
 func (c *cluster) Key(_ context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	c.requests++
 	if c.requests == c.failAt {
-		return secret.Key{}, api.KeyReply{}, errDown
+		return secret.Key{}, api.KeyReply{}, cmp.Or(c.failure, errDown)
 	}
 	generation := cmp.Or(uint64(req.Root[0]), req.Version.Generation, c.epoch)
 	root := byte(max(generation, c.counterRoot))
@@ -60,6 +61,13 @@ func TestHeaderNamesTheRootOfTheVersion(t *testing.T) {
 			t.Errorf("%s: a key of root %d with generation %d, after %d requests; want root %d after %d",
 				c.name, key.Reveal()[0], reply.Version.Generation, c.cluster.requests, c.root, c.requests)
 		}
+	}
+}
+
+func TestVersionThatIsDisabledBetweenTwoRequestsIsReplaced(t *testing.T) {
+	c := &cluster{epoch: 3, counterRoot: 2, failAt: 2, failure: api.NewProblem(api.CodeDisabled, "disabled")}
+	if _, _, err := ForNewData(t.Context(), c, api.KeyRequest{Constraint: "POLICY:ab"}); err != nil || c.requests != 4 {
+		t.Errorf("got %v after %d requests, want a key after 4", err, c.requests)
 	}
 }
 

@@ -67,13 +67,13 @@ func (k *transitKey) encryptMessage(ctx context.Context, version uint64, plainte
 	if err := k.agent.AwaitWriting(ctx, time.Now().Add(-workload.Lease)); err != nil {
 		return nil, err
 	}
-	version, err := k.versionForWriting(ctx, version)
-	if err != nil {
-		return nil, err
-	}
 	salt := make([]byte, saltSize, saltSize+len(plaintext)+tagSize) // with capacity for Seal to append
 	rand.Read(salt)
-	aead, err := k.messageCipher(ctx, version, salt, b)
+	var aead cipher.AEAD
+	version, err := k.loadForWriting(ctx, version, func(version uint64) (err error) {
+		aead, err = k.messageCipher(ctx, version, salt, b)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

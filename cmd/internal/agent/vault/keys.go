@@ -87,6 +87,22 @@ func (k *transitKey) versionForWriting(ctx context.Context, requested uint64) (u
 	return requested, k.checkVersion(ctx, requested)
 }
 
+// loadForWriting calls load with the result of versionForWriting, and returns that version.
+func (k *transitKey) loadForWriting(ctx context.Context, requested uint64, load func(version uint64) error) (version uint64, _ error) {
+	attempt := func() (err error) {
+		version, err = k.versionForWriting(ctx, requested)
+		if err != nil {
+			return err
+		}
+		return load(version)
+	}
+	if requested != 0 {
+		return requested, attempt()
+	}
+	err := k.agent.FollowVersions(ctx, attempt)
+	return version, err
+}
+
 // checkVersion refuses a key version that does not exist yet, or may no longer be used.
 func (k *transitKey) checkVersion(ctx context.Context, version uint64) error {
 	span, err := k.agent.Versions(ctx, k.clusterName(), withoutHold)
@@ -132,7 +148,15 @@ func (o *options) takeVersioned(name string) (version uint64, text string) {
 }
 
 // describeKey answers a request to read the key. For a signing key, the reply includes the public key of each version.
-func (k *transitKey) describeKey(ctx context.Context) (reply, error) {
+func (k *transitKey) describeKey(ctx context.Context) (r reply, _ error) {
+	err := k.agent.FollowVersions(ctx, func() (err error) {
+		r, err = k.describeKnownVersions(ctx)
+		return err
+	})
+	return r, err
+}
+
+func (k *transitKey) describeKnownVersions(ctx context.Context) (reply, error) {
 	span, err := k.agent.Versions(ctx, k.clusterName(), withoutHold)
 	if err != nil {
 		return reply{}, err

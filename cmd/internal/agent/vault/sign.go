@@ -168,11 +168,11 @@ func (k *transitKey) sign(ctx context.Context, o *options, pathHash string) (obj
 	if err := o.finish(); err != nil {
 		return nil, err
 	}
-	version, err := k.versionForWriting(ctx, version)
-	if err != nil {
-		return nil, err
-	}
-	key, err := k.loadSigner(ctx, version)
+	var key *signer
+	version, err := k.loadForWriting(ctx, version, func(version uint64) (err error) {
+		key, err = k.loadSigner(ctx, version)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
