@@ -1,11 +1,6 @@
 package vault
 
-import (
-	"testing"
-	"time"
-
-	"github.com/claviger/claviger/internal/workload"
-)
+import "testing"
 
 // The agent's last answer is recent, but its newest version is disabled before the agent has requested that key.
 func TestTransitFollowsAVersionThatWasJustDisabled(t *testing.T) {
@@ -19,7 +14,7 @@ func TestTransitFollowsAVersionThatWasJustDisabled(t *testing.T) {
 			withFixture(t, func(w *fixture) {
 				w.encryptAndSign(1) // places the holds
 				w.policy.Rotate()
-				time.Sleep(workload.PollInterval + time.Millisecond)
+				w.awaitVersion(2)
 				w.policy.Rotate()
 				w.policy.Disable()
 				w.wantReply(200, c.want, c.request)
