@@ -69,7 +69,9 @@ func (r *policyRepair) adviseOnConflict(task *history.Task, p *api.Policy, w *ap
 	}
 
 	hasKeyRecord := !w.Root.IsZero() // only a key record names a root
-	if strings.HasPrefix(name, admin.TransitPrefix) && !hasKeyRecord && w.Counter < pinned.Counter {
+	transitKey, hasPrefix := strings.CutPrefix(name, admin.TransitPrefix)
+	ofTransit := hasPrefix && !strings.Contains(transitKey, "/") // an app called "transit" has names such as transit/key/db
+	if ofTransit && !hasKeyRecord && w.Counter < pinned.Counter {
 		// Trying the versions would prove nothing, because a forged ciphertext opens too.
 		task.Says = append(task.Says,
 			fmt.Sprintf("a caller of the agent has named version %d, but min_decryption_version is %d", w.Counter, pinned.Counter),

@@ -145,6 +145,25 @@ func TestOldTransitCiphertextIsNoReasonToMoveBack(t *testing.T) {
 	})
 }
 
+// The key names of an app called "transit" begin like those of the agent, but such a key has only one version that opens its data.
+func TestAppNamedTransitGetsTheAdviceForApps(t *testing.T) {
+	testtier.Long(t)
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		c := s.workloadClient("new")
+		defer c.Close()
+		name := must(workloadkeys.New(c, s.policyConstraint()).Name(s.t.Context(), "transit/key/db"))
+		panicOnError(name.Moved(s.t.Context(), api.Version{Generation: api.FirstGeneration, Counter: 2}))
+		var missing workloadkeys.Record // so the report names no root
+		panicOnError(missing.Dispute(s.t.Context(), name, 1))
+
+		if out := s.mustRun("repair acme/shop"+bothKeys, "the one that opens it"); strings.Contains(out, "min_decryption_version") {
+			s.t.Errorf("the app gets the advice for transit:\n%s", out)
+		}
+	})
+}
+
 func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 	testtier.Long(t)
 	withCluster(t, func(s *testCluster) {
