@@ -45,17 +45,15 @@ func withBodyStallTimeout(h http.Handler) http.Handler {
 			_ = b.setDeadline(b.deadlineFor(0))
 			// Change r instead of a clone, because the server removes only the temporary files of the original request.
 			r.Body = b
-			if r.ProtoMajor == 1 && expectsContinue(r) {
-				// The server of early Go 1.26 releases, such as 1.26.8, must find its own type again. Otherwise it holds a refusal
-				// back, and waits for a body that it has not invited.
+			if r.ProtoMajor == 1 {
+				// The server of early Go 1.26 releases, such as 1.26.8, must find its own type again. Otherwise it waits for
+				// a body that it has not invited, and takes the rest of a malformed body as the next request.
 				defer func() { r.Body = b.ReadCloser }()
 			}
 		}
 		h.ServeHTTP(w, r)
 	})
 }
-
-func expectsContinue(r *http.Request) bool { return r.Header.Get("Expect") != "" }
 
 // discardPace lets a refused client send for five seconds, at any speed.
 var discardPace = Pace{Grace: 5 * time.Second, Rate: 1 << 60}
@@ -65,7 +63,8 @@ var discardPace = Pace{Grace: 5 * time.Second, Rate: 1 << 60}
 func DiscardBody(w http.ResponseWriter, r *http.Request) {
 	body, _ := r.Body.(*deadlineBody)
 	hasBegun := body != nil && body.read > 0
-	if r.ContentLength == 0 || (expectsContinue(r) && !hasBegun) {
+	awaitsContinue := r.Header.Get("Expect") != "" && !hasBegun
+	if r.ContentLength == 0 || awaitsContinue {
 		return
 	}
 	_, _ = io.Copy(io.Discard, discardPace.Body(w, r)) // a slower client loses its connection
