@@ -43,13 +43,12 @@ func withBodyStallTimeout(h http.Handler) http.Handler {
 			}
 			// Set a deadline now, because the server drains the body itself if the handler never reads it.
 			_ = b.setDeadline(b.deadlineFor(0))
-			// Change r instead of a clone, because the server removes only the temporary files of the original request.
+			// The server of early Go 1.26 releases, such as 1.26.8, must find its own body in its request. Otherwise it waits
+			// for a body that it has not invited, and takes the rest of a malformed body as the next request.
+			original := r
+			r = new(*original)
 			r.Body = b
-			if r.ProtoMajor == 1 {
-				// The server of early Go 1.26 releases, such as 1.26.8, must find its own type again. Otherwise it waits for
-				// a body that it has not invited, and takes the rest of a malformed body as the next request.
-				defer func() { r.Body = b.ReadCloser }()
-			}
+			defer func() { original.MultipartForm = r.MultipartForm }() // so that the server removes its temporary files
 		}
 		h.ServeHTTP(w, r)
 	})

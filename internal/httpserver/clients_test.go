@@ -76,24 +76,31 @@ func TestClientThatExpectsContinueGetsItsRefusal(t *testing.T) {
 }
 
 func TestRestOfAMalformedBodyIsNoRequest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path != "/" {
-				t.Errorf("the server has taken a part of the body as a request for %s", r.URL.Path)
-			}
-			_, _ = io.Copy(io.Discard, r.Body)
-			Refuse(w, http.StatusBadRequest, "malformed", "")
-		})})
-		defer stop()
-		conn := l.dial("client")
-		defer conn.Close()
-		fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: server\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nmalformed trailer\r\n"+
-			"GET /hidden HTTP/1.1\r\nHost: server\r\n\r\n")
-		replies, err := io.ReadAll(conn)
-		if n := strings.Count(string(replies), "HTTP/1.1 400"); err != nil || n != 1 {
-			t.Errorf("%d replies and the error %v, want one reply", n, err)
-		}
-	})
+	for name, flushes := range map[string]bool{"reply after the handler": false, "flushed reply": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if r.URL.Path != "/" {
+						t.Errorf("the server has taken a part of the body as a request for %s", r.URL.Path)
+					}
+					_, _ = io.Copy(io.Discard, r.Body)
+					Refuse(w, http.StatusBadRequest, "malformed", "")
+					if flushes {
+						_ = http.NewResponseController(w).Flush()
+					}
+				})})
+				defer stop()
+				conn := l.dial("client")
+				defer conn.Close()
+				fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: server\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nmalformed trailer\r\n"+
+					"GET /hidden HTTP/1.1\r\nHost: server\r\n\r\n")
+				replies, err := io.ReadAll(conn)
+				if n := strings.Count(string(replies), "HTTP/1.1 400"); err != nil || n != 1 {
+					t.Errorf("%d replies and the error %v, want one reply", n, err)
+				}
+			})
+		})
+	}
 }
 
 func TestHalfClosedRequestGetsAFreeSlot(t *testing.T) {
