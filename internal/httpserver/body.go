@@ -46,6 +46,9 @@ func withBodyStallTimeout(h http.Handler) http.Handler {
 			// The server of early Go 1.26 releases, such as 1.26.8, must find its own body in its request. Otherwise it waits
 			// for a body that it has not invited, and takes the rest of a malformed body as the next request.
 			original := r
+			if r.Trailer == nil && len(r.TransferEncoding) > 0 {
+				r.Trailer = http.Header{} // shared with the copy, which would otherwise miss undeclared trailers
+			}
 			r = new(*original)
 			r.Body = b
 			defer func() { original.MultipartForm = r.MultipartForm }() // so that the server removes its temporary files

@@ -1,12 +1,14 @@
 package httpserver
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strings"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
@@ -90,4 +92,39 @@ func TestPace(t *testing.T) {
 		}
 		stop()
 	})
+}
+
+func TestStallTimeoutLeavesTheServerItsBodyAndForm(t *testing.T) {
+	t.Parallel()
+	original := httptest.NewRequest("POST", "/", strings.NewReader("--b\r\nContent-Disposition: form-data; name=a\r\n\r\n1\r\n--b--\r\n"))
+	original.Header.Set("Content-Type", "multipart/form-data; boundary=b")
+	body := original.Body
+	withBodyStallTimeout(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if original.Body != body {
+			t.Errorf("the server's request has a body of type %T", original.Body)
+		}
+		if err := r.ParseMultipartForm(0); err != nil {
+			t.Error(err)
+		}
+	})).ServeHTTP(httptest.NewRecorder(), original)
+	if original.MultipartForm == nil {
+		t.Error("the server's request lacks the form, so the server would not remove its temporary files")
+	}
+}
+
+func TestHandlerGetsUndeclaredTrailers(t *testing.T) {
+	t.Parallel()
+	original, err := http.ReadRequest(bufio.NewReader(strings.NewReader(
+		"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nSum: 1\r\n\r\n")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var sum string
+	withBodyStallTimeout(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, err = io.ReadAll(r.Body)
+		sum = r.Trailer.Get("Sum")
+	})).ServeHTTP(httptest.NewRecorder(), original)
+	if err != nil || sum != "1" {
+		t.Errorf("the trailer is %q and the error %v, want 1", sum, err)
+	}
 }
