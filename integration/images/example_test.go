@@ -58,6 +58,7 @@ func (s *site) buildPrelude() string {
 
 // requestNote runs a curl command of the guide. Command 0 inserts the note, and command 1 reads it.
 func (m *machine) requestNote(command int) {
+	m.waitFor(`Finished claviger-disk@data`) // a format or a copy takes minutes, so it has a time limit of its own
 	m.waitFor(`Started postgresql`)
 	m.waitFor(`Started nginx`)
 	mustFind(m.t, m.site.runCommand(commandsOf(m.t, guestGuide, "4. Store a note")[command]), "^("+exampleNote+")\n$")
