@@ -29,7 +29,7 @@ func cacheFolder(t *testing.T) string {
 	t.Helper()
 	folder := os.Getenv("CLAVIGER_IMAGES")
 	if folder == "" {
-		t.Skip("SKIPPED: the step images of .ci/release runs this test; CLAVIGER_IMAGES names no folder for the images")
+		t.Skip("SKIPPED: a step of .ci/release runs this test; CLAVIGER_IMAGES names no folder for the images")
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("SKIPPED: only root can build images, and make their network")

@@ -1,6 +1,6 @@
 // Package images builds the recipes of deploy/image, and boots them in QEMU with OVMF and swtpm. It exports nothing.
 //
-//	bash .ci/release images                                     # installs the tools, and runs all tests
+//	bash .ci/release images guests compose disks                # installs the tools, and runs all tests
 //	CLAVIGER_IMAGES=/var/tmp/images bash .ci/release images     # keeps the images for the next run
 //	CLAVIGER_IMAGES=/var/tmp/images CLAVIGER_TEST_ALL=1 go test -v -timeout 60m -run NAME ./integration/images
 //
