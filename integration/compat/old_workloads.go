@@ -72,7 +72,7 @@ func (c *checker) checkOldWorkload(of oldWorkloadCase, commit string) {
 		if err := s.recoverCluster(&w.want); err != nil {
 			return err
 		}
-		if err := s.serveWeakKeys(&w.want); err != nil {
+		if err := s.serveWeakKeys(&w.want, ""); err != nil {
 			return err
 		}
 		for _, step := range of.steps {

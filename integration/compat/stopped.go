@@ -82,21 +82,17 @@ func (s *site) shutDown(want *clusterCase) error {
 	return nil
 }
 
-// signExceptions has the operator name weakPolicy for a key's constraint, and accept overdue firmware. Heir is the approver of that policy.
+// signExceptions has the operator name weakPolicy for a key's constraint, and keep the exceptions for firmware. Heir approves that policy.
 func (s *site) signExceptions(want *clusterCase, weak keyCase) error {
 	if err := asError(s.compareReadings([]reading{firmwareIsExcepted})); err != nil {
 		return fmt.Errorf("after the bootstrap: %w", err)
 	}
-	if err := s.serveWeakKeys(&clusterCase{Keys: []keyCase{weak}}); err != nil {
-		return err
-	}
-	if err := s.addConfig(exceptionsFile, "  "+firmwareExceptions+"\n"); err != nil {
+	if err := s.serveWeakKeys(&clusterCase{Keys: []keyCase{weak}}, "  "+firmwareExceptions+"\n"); err != nil {
 		return err
 	}
 	section, err := os.ReadFile(s.path(exceptionsFile))
 	want.Machines = machinesFile
 	return errors.Join(err,
-		s.claviger(nil, signExceptionsFile("operator.key")...),
 		os.WriteFile(s.path(machinesFile), append([]byte(requiredKeys), section...), 0o600),
 		os.WriteFile(s.path(withoutExceptions), []byte(requiredKeys), 0o600),
 	)

@@ -44,14 +44,15 @@ func (k keyCase) isWeak() bool {
 
 // compareWeakKeys follows the guide, and asks for the keys that compareKeys leaves out. It adds a team and a policy, so call it last.
 func (s *site) compareWeakKeys(want *clusterCase) []string {
-	if err := s.serveWeakKeys(want); err != nil {
+	if err := s.serveWeakKeys(want, ""); err != nil {
 		return one(err)
 	}
 	return s.compareSomeKeys(want, true)
 }
 
 // serveWeakKeys checks that the cluster refuses the weak keys. The operator then signs the lines that these refusals have.
-func (s *site) serveWeakKeys(want *clusterCase) error {
+// A statement replaces all exceptions, so inForce has the lines of those that must stay.
+func (s *site) serveWeakKeys(want *clusterCase, inForce string) error {
 	if want.Resumes { // like an upgrade before its last step, which serves weak constraints
 		return nil
 	}
@@ -92,7 +93,7 @@ func (s *site) serveWeakKeys(want *clusterCase) error {
 	}
 	return errors.Join(
 		os.WriteFile(s.path("weak.yaml"), document, 0o600),
-		os.WriteFile(s.path(exceptionsFile), []byte("exceptions:\n  constraints:\n"+lines), 0o600),
+		os.WriteFile(s.path(exceptionsFile), []byte("exceptions:\n  constraints:\n"+lines+inForce), 0o600),
 		s.claviger(nil, signed([]string{"cluster", "team", "weak", "--member", "heir.pub"}, operator)...),
 		s.claviger(nil, signed([]string{"policy", "propose", "weak.yaml"}, "heir")...),
 		s.claviger(nil, signExceptionsFile(operator)...),
