@@ -43,7 +43,7 @@ func (s *site) recordSealedData(want *clusterCase) error {
 	if err := s.recoverOnce(want); err != nil {
 		return err
 	}
-	if err := errors.Join(s.claviger(nil, rotation(ledgerPolicy)...), s.sealWithVersion("3")); err != nil {
+	if err := errors.Join(s.rotateToNewestRoot(want, ledgerPolicy), s.sealWithVersion("3")); err != nil {
 		return err
 	}
 	want.About = "a program with a pin, and an agent, have sealed data before and after a recovery"

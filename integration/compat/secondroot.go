@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -59,7 +60,10 @@ func (s *site) rotateAfterRecovery(want *clusterCase) error {
 	if err := s.claviger(nil, signed([]string{"repair", shop, "acme/" + appFolder, "--all-started"}, "alice", "bob")...); err != nil {
 		return err
 	}
-	if err := errors.Join(s.startApp("laptop"), s.claviger(nil, rotation(shop)...), s.rotate("acme/"+appFolder, "app"), useKeys("after")); err != nil {
+	if err := errors.Join(s.startApp("laptop"), s.rotateToNewestRoot(want, shop), s.rotateToNewestRoot(want, "acme/"+appFolder)); err != nil {
+		return err
+	}
+	if err := errors.Join(s.awaitMovedStores("app"), useKeys("after")); err != nil {
 		return err
 	}
 	s.end(true, "app")
@@ -69,6 +73,16 @@ func (s *site) rotateAfterRecovery(want *clusterCase) error {
 	want.About = "the policies of an app and a guest were rotated after a recovery"
 	want.Readings = append(append(want.Readings, ofGuest.Readings...), ofApp.Readings...)
 	return s.countReleases(want)
+}
+
+// rotateToNewestRoot gives a policy a key version under the root of the last recovery. After a loss, a rotation must name that root.
+func (s *site) rotateToNewestRoot(want *clusterCase, policy string) error {
+	root := want.Recoveries + 1
+	if err := s.claviger(nil, append(rotation(policy), "--generation", strconv.Itoa(root))...); err != nil {
+		return err
+	}
+	current := object{"state": "current", "root": float64(root)}
+	return asError(s.compareReadings([]reading{{Args: signed([]string{"key", "versions", policy}), Want: object{"versions": []any{current}}}}))
 }
 
 // keepDiskHolder remembers the holder of a disk. A later check has the disk at another path, so it tests a copy, which must not
