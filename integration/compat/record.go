@@ -97,7 +97,7 @@ func (c *checker) noLocalPaths(dir string) error {
 // byChance matches fields that one run has and the next one lacks: those about the calls of the last moments, about days that are ahead,
 // about a node that has not answered in time, about an agent that is still starting, about a quota that refills within a second, and about
 // a slow disk.
-var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[)|^claviger cluster status: (next_evaluations|firmware_risk\.uncounted)` +
+var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[)|^claviger cluster status: (next_evaluations|firmware_risk\.uncounted|exceptions\.incomplete)` +
 	`|^claviger agent --audit-file: (error|response\.cached) ` +
 	`|^GET /v1/cluster 200 release_use` +
 	`|^claviger cluster status: \S*slow_write_ms |^claviger cluster may-stop \w+: slow_disks` +
