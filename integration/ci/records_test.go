@@ -52,9 +52,10 @@ func TestChangedInputsRepeatTheirSteps(t *testing.T) {
 		{"new evidence", "mkdir -p ../shared/vectors && echo 1 >../shared/vectors/quote && bash .ci/ci", both},
 		{"changed evidence", "echo 2 >../shared/vectors/quote && bash .ci/ci", both},
 		{"a further program", "touch ../bin/tool && bash .ci/ci", none},
-		{"the same program, installed again", "touch -d 2001-01-01 ../bin/tool && bash .ci/ci", none},
 		{"a program that hides another", "ln -s /bin/true ../bin/yes && bash .ci/ci", both},
 		{"an updated program", "echo >>../bin/tool && bash .ci/ci", both},
+		{"the same program, installed again", "touch -d 2001-01-01 ../bin/tool && bash .ci/ci", none},
+		{"another program of the same size and time", "printf x >../bin/tool && touch -d 2001-01-01 ../bin/tool && bash .ci/ci", both},
 		{"an updated package", "LIBC=2 bash .ci/ci", both},
 		{"an old record", "touch -d '8 days ago' ../.cache/claviger-checks/* && LIBC=2 bash .ci/ci", both},
 	} {
