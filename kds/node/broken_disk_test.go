@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -60,9 +61,20 @@ type diskSite struct {
 	key   []byte
 }
 
+// newDiskSite starts nodes that have no StopWait, so a stop has only leaveTimeout. The replacement of a stalled leader fits into
+// that only with the default timeouts. They also suit the race detector, which does not slow fake time.
 func newDiskSite(t *testing.T, size int) *diskSite {
+	return newDiskSiteWith(t, size, raftstore.Timeouts{}, 0)
+}
+
+func newDiskSiteWith(t *testing.T, size int, timeouts raftstore.Timeouts, stopWait time.Duration) *diskSite {
 	s := &diskSite{site: newSite(t), disks: map[raftstore.ServerID]*breakableDisk{}}
 	s.tune = func(n *Node) {
+		n.cfg.Timeouts = timeouts
+		if stopWait > 0 {
+			n.ownVote.wait.limit = stopWait
+			n.ownVote.wait.over, n.ownVote.wait.end = context.WithCancel(context.Background())
+		}
 		disk := newBreakableDisk()
 		s.disks[n.ServerID()] = disk
 		n.cfg.Archive = func(string, raftstore.ServerID) (raftstore.Archive, error) { return disk, nil }
@@ -191,6 +203,37 @@ func TestStopBesideABrokenDisk(t *testing.T) {
 	for _, fault := range []diskFault{diskFails, diskStalls, nextBootFails} {
 		runBrokenDiskCases(t, brokenDiskCase{size: 3, fault: fault, broken: 1, change: changeStop, subject: 2})
 	}
+}
+
+// With these timeouts, the leader needs longer than leaveTimeout just to notice the stall.
+func TestStopWaitOutlastsAStalledLeader(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newDiskSiteWith(t, 3, raftstore.Timeouts{Scale: 4}, testStopWait)
+		nodes := s.leaderFirst()
+		s.breakDisk(nodes[0], diskStalls)
+		if took := s.stopAtOnce(nodes[1]); took <= leaveTimeout || took >= testStopWait {
+			t.Errorf("the stop took %v, want between %v and %v", took, leaveTimeout, testStopWait)
+		}
+		s.expectService(s.key, 1)
+	})
+}
+
+// A node that stops too soon keeps its vote. The others are a quorum again when the stall ends.
+func TestStopWithoutAWaitNeedsTheStalledLeaderBack(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newDiskSiteWith(t, 3, raftstore.Timeouts{Scale: 4}, 0)
+		nodes := s.leaderFirst()
+		s.breakDisk(nodes[0], diskStalls)
+		s.stopAtOnce(nodes[1])
+		time.Sleep(time.Minute)
+		if got := countVoters(nodes[2]); got != 3 {
+			t.Errorf("got %d voters, want 3", got)
+		}
+		s.disks[nodes[0].ServerID()].repair()
+		s.expectKey()
+	})
 }
 
 // Four voters with a failed store would not survive a crash, but three healthy ones do.
