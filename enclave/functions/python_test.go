@@ -5,10 +5,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
@@ -20,10 +22,27 @@ func pythonBundle(archive []byte, main string) string {
 	return string(b.Encode())
 }
 
+var pythonIsCompiled sync.Once
+
+// compiledPython returns the interpreter's archive, once its machine code is in the user's cache. Under the race detector,
+// compiling it takes about as long as a deployment may.
+func compiledPython(t *testing.T) []byte {
+	archive := pythontest.Archive(t)
+	pythonIsCompiled.Do(func() {
+		bundle := engine.Bundle{Code: []byte(pythonBundle(archive, "")), Interpreter: func() ([]byte, error) { return archive, nil }}
+		release, err := must(runnerWith(time.Minute)).(engineRunner).Compile(t.Context(), bundle)
+		if err != nil {
+			t.Fatal(err)
+		}
+		release()
+	})
+	return archive
+}
+
 func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	archive := pythontest.Archive(t)
+	archive := compiledPython(t)
 	w := newLocalTestHost(t, func(c *Config) {
 		var err error
 		if c.Runner, err = runnerWith(time.Minute); err != nil {
@@ -50,7 +69,7 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	archive, folder := pythontest.Archive(t), t.TempDir()
+	archive, folder := compiledPython(t), t.TempDir()
 	install := func(content []byte) {
 		if err := os.WriteFile(filepath.Join(folder, python.File), content, 0o600); err != nil {
 			t.Fatal(err)
