@@ -22,20 +22,27 @@ func pythonBundle(archive []byte, main string) string {
 	return string(b.Encode())
 }
 
-var pythonIsCompiled sync.Once
+var pythonCompilation struct {
+	sync.Once
+	err error
+}
 
 // compiledPython returns the interpreter's archive, once its machine code is in the user's cache. Under the race detector,
 // compiling it takes about as long as a deployment may.
-func compiledPython(t *testing.T) []byte {
+func compiledPython(t testing.TB) []byte {
+	t.Helper()
 	archive := pythontest.Archive(t)
-	pythonIsCompiled.Do(func() {
+	pythonCompilation.Do(func() {
 		bundle := engine.Bundle{Code: []byte(pythonBundle(archive, "")), Interpreter: func() ([]byte, error) { return archive, nil }}
-		release, err := must(runnerWith(time.Minute)).(engineRunner).Compile(t.Context(), bundle)
-		if err != nil {
-			t.Fatal(err)
+		var release func()
+		release, pythonCompilation.err = must(runnerWith(time.Minute)).(engineRunner).Compile(t.Context(), bundle)
+		if pythonCompilation.err == nil {
+			release()
 		}
-		release()
 	})
+	if pythonCompilation.err != nil {
+		t.Fatal(pythonCompilation.err)
+	}
 	return archive
 }
 
