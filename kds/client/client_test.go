@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/claviger/claviger/attest"
@@ -434,6 +437,57 @@ func TestConnectionLostInCall(t *testing.T) {
 			s.Fatal(err)
 		}
 	})
+}
+
+// The node stops while the client sends its evidence, and so does not read the node's refusal; another node answers.
+func TestNodeStopsDuringAHandshake(t *testing.T) {
+	inSite(t, func(s *site) {
+		a := s.startNode("a:1")
+		s.startNode("b:1")
+		var stopped atomic.Bool
+		stop := func() {
+			synctest.Wait() // the node now waits for the end of the evidence
+			a.stop()
+			stopped.Store(true)
+		}
+		c := s.newClient([]string{"a:1", "b:1"}, func(cfg *Config) {
+			cfg.Net = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := s.net.dial(ctx, network, addr)
+				if err == nil && addr == "a:1" {
+					conn = &interruptedConn{Conn: conn, interrupt: stop}
+				}
+				return conn, err
+			}
+		})
+		c.endpoints.putFirst("a:1")
+		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
+			s.Fatal(err)
+		}
+		time.Sleep(time.Minute) // the hedge may have answered before the stop ended
+		if !stopped.Load() {
+			s.Error("the node did not stop during the handshake")
+		}
+	})
+}
+
+// interruptedConn calls interrupt before the last byte of its second write, which in a handshake holds the client's evidence.
+type interruptedConn struct {
+	net.Conn
+	interrupt func()
+	writes    int
+}
+
+func (c *interruptedConn) Write(b []byte) (int, error) {
+	if c.writes++; c.writes != 2 {
+		return c.Conn.Write(b)
+	}
+	n, err := c.Conn.Write(b[:len(b)-1])
+	if err != nil {
+		return n, err
+	}
+	c.interrupt()
+	last, err := c.Conn.Write(b[n:])
+	return n + last, err
 }
 
 // Close ends a call in progress.

@@ -184,6 +184,16 @@ func (n *member) stop() {
 	n.channel.Close()
 }
 
+// backgroundCloser is a listener whose Close does not wait. An http.Server closes its listener while it holds a mutex, and the
+// bubble's clock stands still while a goroutine waits for a mutex. But the channel's Close may need the clock: a pipe has no
+// buffer, so only a deadline ends the refusal of a client that is not reading.
+type backgroundCloser struct{ net.Listener }
+
+func (l backgroundCloser) Close() error {
+	go l.Listener.Close()
+	return nil
+}
+
 // nodeConfig is what tests change in a node to attack the client.
 type nodeConfig struct {
 	cluster   cluster
@@ -218,7 +228,7 @@ func (s *site) startNode(addr string, changes ...func(*nodeConfig)) *member {
 	}
 	n.channel = ratls.NewListener(s.net.listen(addr), s.channelOf(cfg))
 	n.server = httpapi.InFrames(httpapi.Server(handler, slog.New(slog.DiscardHandler)), ProtocolFrames)
-	go n.server.Serve(n.channel)
+	go n.server.Serve(backgroundCloser{n.channel})
 	s.nodes = append(s.nodes, n)
 	return n
 }
